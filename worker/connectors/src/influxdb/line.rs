@@ -67,6 +67,11 @@ impl Encode for Lines {
         if plain.is_empty() || plain[0] == b'#' {
             return Err(format!("'measurement' is {:?}, which is no name of a point", String::from_utf8_lossy(plain)));
         }
+        // InfluxDB unescapes this name more than once: the point would get another name, or no query would find it.
+        if *server == Some(Server::InfluxDb) && plain.contains(&b'\\') {
+            let name = String::from_utf8_lossy(plain);
+            return Err(format!("'measurement' is {name:?}, and InfluxDB cannot read a backslash there"));
+        }
         write_plain(plain, b", ", *server, out).map_err(|what| format!("'measurement' {what}"))?;
         for (column, key) in tags {
             plain.clear();
@@ -138,6 +143,11 @@ fn write_plain(
             (b'\\', None) => return Err(BACKSLASH),
             (b'\\', Some(Server::InfluxDb)) if at + 1 == text.len() => {
                 return Err("ends with a backslash, which InfluxDB cannot read");
+            }
+            // InfluxDB splits a request into lines first. There it takes this space for the end of the tags, misjudges the quotes
+            // behind it, and ends the line within a text.
+            (b'\\', Some(Server::InfluxDb)) if text[at + 1] == b' ' => {
+                return Err("has a backslash before a space, which InfluxDB cannot read");
             }
             (b'\\', Some(Server::InfluxDb)) => {}
             // Without quotes a carriage return ends the line, too.

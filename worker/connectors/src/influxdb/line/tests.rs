@@ -245,6 +245,7 @@ fn what_no_line_can_hold_is_named_with_column_and_value() {
             Row { odd: "a\\".into(), ..plain.clone() },
             "column `a ,=b`: \"a\\\\\" ends with a backslash",
         ),
+        (Some("influxdb"), Row { tag: text("a\\ b"), ..plain.clone() }, "has a backslash before a space"),
         (Some("influxdb"), Row { tag: text("\n"), ..plain.clone() }, "column `tag`: \"\\n\" has a line end"),
         (None, Row { tag: text("\r"), ..plain.clone() }, "column `tag`: \"\\r\" has a line end"),
         (None, Row { n: None, ..plain.clone() }, "a row of NULLs has no field"),
