@@ -1,12 +1,14 @@
 # Recipes for people and for CI. One profile (release) and one target directory: each dependency is compiled once.
 CARGO ?= cargo
+# QUICK=1 leaves large libraries unoptimised. CI sets it.
+PROFILE := --release$(if $(QUICK), --config .ci/quick.toml)
 RELEASE := $${CARGO_TARGET_DIR:-target}/release
 # All but the measuring programs, which have no tests.
 PROGRAMS := --workspace --exclude ef-benches
 # The parts that a first job needs. Without RocksDB, Kafka, Redis, clients of object stores and tract they build in minutes.
 SMALL := --package ef-client --bin efctl --no-default-features --features small
 # Unit tests compile in a third of the time without optimisation; dependencies stay as they are.
-PLAIN := EDGEFLOW_UNOPTIMISED=1 CARGO_PROFILE_RELEASE_OPT_LEVEL=0 $(CARGO) --config profile.release.package.ef-coordinator.opt-level=0
+PLAIN := EDGEFLOW_UNOPTIMISED=1 CARGO_PROFILE_RELEASE_OPT_LEVEL=0 $(CARGO) test --config profile.release.package.ef-coordinator.opt-level=0
 
 .PHONY: demo small build test package lint deny bench chaos soak sim
 
@@ -20,22 +22,22 @@ small:
 	@if [ ! -x "$(RELEASE)/efctl" ]; then \
 		echo "Building efctl for a first job: about 300 crates, 15 to 20 minutes on two cores the first time."; \
 		echo "Kafka, Redis, RocksDB, object stores and neural networks come with 'make build'."; fi
-	$(CARGO) build --release $(SMALL)
+	$(CARGO) build $(PROFILE) $(SMALL)
 
 ## all programs with all they can do
 build:
 	@sh deploy/setup.sh build
 	@if [ ! -x "$(RELEASE)/ef-worker" ]; then \
 		echo "Building everything: about 550 crates and RocksDB in C++, 20 to 40 minutes on two cores the first time."; fi
-	$(CARGO) build --release $(PROGRAMS) --bins
+	$(CARGO) build $(PROFILE) $(PROGRAMS) --bins
 
 ## all tests
 test:
 	@sh deploy/setup.sh test
 	@$(MAKE) --no-print-directory build
-	$(CARGO) build --release $(PROGRAMS) --examples
-	$(CARGO) test --release $(PROGRAMS) --test '*'
-	$(PLAIN) test --release $(PROGRAMS) --lib --bins
+	$(CARGO) build $(PROFILE) $(PROGRAMS) --examples
+	$(CARGO) test $(PROFILE) $(PROGRAMS) --test '*'
+	$(PLAIN) $(PROFILE) $(PROGRAMS) --lib --bins
 
 ## efctl, ef-coordinator and ef-worker as a tarball and a Debian package, in target/package
 package: build
@@ -44,8 +46,8 @@ package: build
 ## format and lints
 lint:
 	$(CARGO) fmt --all --check
-	$(CARGO) clippy --release --workspace --all-targets -- -D warnings
-	$(CARGO) clippy --release $(SMALL) -- -D warnings
+	$(CARGO) clippy $(PROFILE) --workspace --all-targets -- -D warnings
+	$(CARGO) clippy $(PROFILE) $(SMALL) -- -D warnings
 
 ## licences, sources, banned crates and advisories of all dependencies; advisories only where their database is in reach
 deny:
@@ -55,21 +57,21 @@ deny:
 
 ## the measuring programs (ef-bench and others), and criterion benches
 bench:
-	$(CARGO) build --release --workspace --bins
+	$(CARGO) build $(PROFILE) --workspace --bins
 	$(CARGO) bench --workspace --bench '*'
 
 ## two hundred faults each by a seed (EDGEFLOW_SEED) against a cluster and against a fleet of sites, all real processes
 chaos: build
-	EDGEFLOW_CHAOS_FAULTS=200 $(CARGO) test --release --workspace --test promises -- whatever_fails_every_row_counts_once --nocapture
+	EDGEFLOW_CHAOS_FAULTS=200 $(CARGO) test $(PROFILE) --workspace --test promises -- whatever_fails_every_row_counts_once --nocapture
 
 ## three factories below a cloud for an hour, all real processes, with a fault every minute: memory, open files and disk stay flat
 SECONDS ?= 3600
 soak: build
-	EDGEFLOW_SOAK=$(SECONDS) $(CARGO) test --release --workspace --test promises -- factories_with_a_fault_every_minute --nocapture
+	EDGEFLOW_SOAK=$(SECONDS) $(CARGO) test $(PROFILE) --workspace --test promises -- factories_with_a_fault_every_minute --nocapture
 
 ## simulated clusters and years of a fleet, other ones every time; EDGEFLOW_SEED or EDGEFLOW_YEAR runs one of them again
 SEEDS ?= 100000
 YEARS ?= 1000
 sim:
 	EDGEFLOW_SIM_SEEDS=$(SEEDS) EDGEFLOW_SIM_YEARS=$(YEARS) EDGEFLOW_SIM_FROM=$$(date +%s)000 \
-	$(CARGO) test --release --workspace --test sim -- --nocapture every_seed fleet_that_is_left_alone
+	$(CARGO) test $(PROFILE) --workspace --test sim -- --nocapture every_seed fleet_that_is_left_alone
