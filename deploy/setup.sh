@@ -5,8 +5,9 @@
 #   sh deploy/setup.sh build    also for `make build`: a C++ compiler and libclang (RocksDB), protoc (the raft crate's
 #                               messages), OpenSSL (the Kafka client)
 #   sh deploy/setup.sh test     also for `make test`: ip and nft (broken networks), openssl, Java and Maven (for servers),
-#                               Mosquitto, PostgreSQL, Redis, Chromium (pages that try to command a coordinator), Clang and
-#                               Rust's target for WebAssembly (functions of one's own), DuckDB (what queries come to)
+#                               Mosquitto, PostgreSQL, Redis, InfluxDB, VictoriaMetrics, curl, Chromium (pages that try to
+#                               command a coordinator), Clang and Rust's target for WebAssembly (functions of one's own), DuckDB
+#                               (what queries come to)
 #
 # `make build` and `make test` call it themselves.
 set -eu
@@ -42,6 +43,7 @@ if [ "$stage" = test ]; then
 	need nft nftables
 	if ! lacks dpkg; then need dpkg-shlibdeps dpkg-dev; fi
 	need openssl openssl
+	need curl curl
 	need javac default-jdk-headless
 	need mvn maven
 	need chromium chromium
@@ -51,6 +53,8 @@ if [ "$stage" = test ]; then
 	if lacks duckdb && [ ! -x "$duckdb/duckdb_cli/duckdb" ]; then need pip3 python3-pip; fi
 	if lacks mosquitto; then servers="$servers mosquitto"; fi
 	if lacks redis-server; then servers="$servers redis-server"; fi
+	if lacks influxd; then servers="$servers influxdb"; fi
+	if lacks victoria-metrics; then servers="$servers victoria-metrics"; fi
 	if ! ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 && lacks initdb; then servers="$servers postgresql"; fi
 	missing="$missing$servers"
 fi

@@ -1,6 +1,6 @@
 //! Documents in a real OpenSearch: whatever breaks, an index holds what the changes of the query add up to.
 
-use crate::manual;
+use crate::{example, manual};
 use ef_tests::Run;
 use ef_tests::seed::seed;
 use ef_tests::servers::http::{Answer, Http, Request};
@@ -35,6 +35,8 @@ fn an_index_is_the_table_of_the_query() {
     updated_rows_survive_50_failures(&hook, &partial, &server, work.path());
     deleted_rows_are_gone(&hook, &server, work.path());
     values_read_back_equal(&server, work.path());
+    let index = example::fifty_kills("elasticsearch", &[&format!("http://{}", server.address())]);
+    assert_eq!(server.ask("GET", &format!("/{index}/_count"), "").expect("it answers").json()["count"], 60_000);
     let printed = manual::printed("docs/elasticsearch.md", "localhost:9200", &server.address());
     assert!(printed.ends_with("{\"count\":3}"), "{printed}");
 }

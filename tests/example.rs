@@ -17,14 +17,26 @@ fn planted() -> BTreeSet<u64> {
     (0..READINGS / READINGS_PER_MINUTE).flat_map(|m| (0..20).filter(move |pump| is_planted(m, *pump))).collect()
 }
 
-/// The rows that an example prints.
-fn rows(name: &str) -> Vec<Object> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/examples").join(name).join("run.sh");
+/// What a script below `deploy/examples` prints.
+fn printed(script: &str, args: &[&str]) -> String {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/examples").join(script);
     let mut command = Command::new("timeout");
-    command.args(["-k", "10", "100", "sh"]).arg(script).stdin(Stdio::null());
+    command.args(["-k", "10", "400", "sh"]).arg(script).args(args).stdin(Stdio::null());
     let done = command.env("EFCTL", ef_tests::efctl()).output().expect("sh starts");
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-    objects(&String::from_utf8_lossy(&done.stdout))
+    String::from_utf8_lossy(&done.stdout).into_owned()
+}
+
+/// The rows that an example prints.
+fn rows(name: &str) -> Vec<Object> {
+    objects(&printed(&format!("{name}/run.sh"), &[]))
+}
+
+/// Runs the script that writes to a database under fifty kills. Returns the name of the table that it has filled.
+pub fn fifty_kills(database: &str, args: &[&str]) -> String {
+    let printed = printed(&format!("databases/{database}.sh"), args);
+    let table = printed.strip_suffix(": each of 60000 rows is there once after 50 kills\n");
+    table.unwrap_or_else(|| panic!("{printed}")).to_owned()
 }
 
 #[test]

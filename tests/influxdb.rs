@@ -1,12 +1,18 @@
-//! Points in a real QuestDB: each row is there once whatever breaks, and its values are those that were written.
+//! Points in a real QuestDB, InfluxDB and VictoriaMetrics: each row is there once whatever breaks, and its values are those that
+//! were written.
 
-use crate::manual;
+use crate::{example, manual};
 use ef_tests::Run;
 use ef_tests::seed::seed;
 use ef_tests::servers::http::Http;
+use ef_tests::servers::influxdb::InfluxDb;
 use ef_tests::servers::questdb::QuestDb;
+use ef_tests::servers::victoriametrics::VictoriaMetrics;
 use ef_tests::table::json;
 use ef_tests::wait::{self, PATIENCE};
+use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -32,8 +38,94 @@ fn points_are_there_once_and_as_they_were_written() {
     each_row_is_there_once_after_50_failures(&db, work.path());
     values_read_back_equal(&db, work.path());
     refused_row_is_named_or_left_out(&db, work.path());
+    table(&db, "texts (a SYMBOL, b SYMBOL, s VARCHAR, n LONG, ts TIMESTAMP)", "ts, a, b");
+    let texts = Texts::write("questdb", &db.address(), "");
+    texts.assert_stored(&rows(&db, "SELECT n, a, b, s FROM texts"));
+    let name = example::fifty_kills("influxdb", &["questdb", &format!("http://{}", db.address())]);
+    assert_eq!(rows(&db, &format!("SELECT count_distinct(n) FROM {name}")), [[json!(60_000)]]);
     manual::printed("docs/influxdb.md", "localhost:9000", &db.address());
     assert_eq!(rows(&db, "SELECT count() FROM points"), [[json!(1_000)]]);
+}
+
+#[test]
+fn influxdb_has_each_point_once_and_as_it_was_written() {
+    let Some(db) = InfluxDb::start("points in InfluxDB") else { return };
+    let texts = Texts::write("influxdb", &db.address(), ", 'database' = 'test'");
+    let found = db.query("SELECT n, a, b, s FROM texts").expect("it answers");
+    texts.assert_stored(&found.iter().map(|row| row[1..].to_vec()).collect::<Vec<_>>());
+    assert_eq!(db.query("SHOW MEASUREMENTS").expect("it answers"), [[json!("texts")]], "a text has become a line");
+    example::fifty_kills("influxdb", &["influxdb", &format!("http://{}", db.address())]);
+}
+
+#[test]
+fn victoriametrics_has_each_point_once_and_as_it_was_written() {
+    let Some(db) = VictoriaMetrics::start("points in VictoriaMetrics") else { return };
+    let texts = Texts::write("victoriametrics", &db.address(), "");
+    let stored = || -> Vec<Vec<Value>> {
+        let mut rows = Vec::new();
+        for series in db.series("texts_n").expect("it answers") {
+            let (tags, numbers) = (&series["metric"], series["values"].as_array().expect("a list"));
+            rows.extend(numbers.iter().map(|n| vec![n.clone(), tags["a"].clone(), tags["b"].clone()]));
+        }
+        rows
+    };
+    // The server answers a request before it has stored the rows.
+    wait::until(PATIENCE, || stored().len() >= texts.rows.len() - texts.refused);
+    texts.assert_stored(&stored());
+    example::fifty_kills("influxdb", &["victoriametrics", &format!("http://{}", db.address())]);
+}
+
+/// Rows with random texts of the characters that have a meaning to the protocol: `n`, the tags `a` and `b`, and the field `s`.
+struct Texts {
+    seed: u64,
+    rows: Vec<[Value; 4]>,
+    /// The number of rows that the job has counted as dropped.
+    refused: usize,
+}
+
+impl Texts {
+    /// Writes them to the measurement `texts`. `more`: other options of the table.
+    fn write(server: &str, address: &str, more: &str) -> Texts {
+        let (seed, work) = (seed(), tempfile::tempdir().expect("a temporary directory"));
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut text = |from: &str| -> Value {
+            let (from, length): (Vec<char>, _) = (from.chars().collect(), rng.random_range(1..7));
+            (0..length).map(|_| *from.choose(&mut rng).expect("not empty")).collect::<String>().into()
+        };
+        const TAG: &str = "aé#\\\\,,  ==\"\"";
+        let row = |n: usize| match n % 20 {
+            0 => [json!(n), text("a \\\n\r"), text(TAG), text(TAG)],
+            _ => [json!(n), text(TAG), text(TAG), text("a\\, =\"\n\r")],
+        };
+        let rows: Vec<[Value; 4]> = (0..4_000).map(row).collect();
+        let line = |[n, a, b, s]: &[Value; 4]| format!("{}\n", json!({"n": n, "a": a, "b": b, "s": s}));
+        std::fs::write(work.path().join("texts.ndjson"), rows.iter().map(line).collect::<String>()).expect("writable");
+        let columns = "n BIGINT, a STRING, b STRING, s STRING";
+        let sql = format!(
+            "CREATE TABLE source ({columns}) WITH ('connector' = 'filesystem', 'path' = 'texts.ndjson', 'format' = 'json');
+             CREATE TABLE texts ({columns}, ts TIMESTAMP_LTZ(3)) WITH ('connector' = 'influxdb', 'url' = 'http://{address}',
+                 'server' = '{server}', 'tags' = 'a, b', 'sink.on-client-error' = 'drop'{more});
+             INSERT INTO texts SELECT n, a, b, s, TO_TIMESTAMP_LTZ(1773446400000 + n, 3) FROM source;"
+        );
+        Run::sql(work.path(), &sql).args(&["--summary-json", "summary.json"]).done().success();
+        let refused = json(&work.path().join("summary.json"))["dropped_rows"].as_u64().expect("a number") as usize;
+        Texts { seed, rows, refused }
+    }
+
+    /// Each row is stored as it was written, or counted as dropped. `stored`: the first columns of the server's rows.
+    fn assert_stored(&self, stored: &[Vec<Value>]) {
+        let Texts { seed, rows, refused } = self;
+        let mut missing: Vec<Option<&[Value; 4]>> = rows.iter().map(Some).collect();
+        for row in stored {
+            let written = row[0].as_u64().and_then(|n| missing.get_mut(n as usize)?.take());
+            assert_eq!(written.map(|written| &written[..row.len()]), Some(&row[..]), "EDGEFLOW_SEED={seed}");
+        }
+        assert_eq!(stored.len() + refused, rows.len(), "EDGEFLOW_SEED={seed}");
+        for row in missing.into_iter().flatten() {
+            let is_odd = row.iter().filter_map(Value::as_str).any(|text| text.contains(['\\', '\n', '\r']));
+            assert!(is_odd, "EDGEFLOW_SEED={seed}: {row:?} was refused");
+        }
+    }
 }
 
 /// Requests that are refused or cut off, and kill -9 of the job.

@@ -38,6 +38,7 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("docs/influxdb.md", "", "QuestDB; the example has a test of its own"),
     ("docs/install.md", "sh deploy/examples", "Kafka, Mosquitto and Redis; the example has a test of its own"),
     ("docs/postgres.md", "dir=", "PostgreSQL; the script has a test of its own"),
+    ("docs/postgres.md", "sh deploy/examples", "PostgreSQL; the script has a test of its own"),
     ("docs/run.md", "sudo", "systemd"),
     ("docs/security.md", "", "a network with several machines"),
     ("docs/troubleshooting.md", "efctl get", "a job"),
@@ -183,10 +184,10 @@ fn shell(text: &str, work: &Path) -> Option<String> {
     failure(&output)
 }
 
-/// What the only example of a page prints, with `server` in the place of the address that it has.
+/// What the first example of a page prints, with `server` in the place of the address that it has.
 pub fn printed(page: &str, address: &str, server: &str) -> String {
     let page = pages().into_iter().find(|found| found.name == page).expect("it is there");
-    let [example] = &page.examples()[..] else { panic!("{} has one example", page.name) };
+    let example = &page.examples()[0];
     let work = clone();
     assert!(example.text.contains(address), "{}", example.text);
     assert_eq!(shell(&example.text.replace(address, server), work.path()), None);

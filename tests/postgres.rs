@@ -1,11 +1,13 @@
 //! Tables in a real PostgreSQL: each row is there once, whatever is killed; values come back as they went; rows that are
 //! committed late are read, too.
 
+use crate::example;
 use ef_tests::missing::{is_root, missing};
 use ef_tests::process::search_path;
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
-use ef_tests::servers::postgres::Postgres;
+use ef_tests::servers::Certificates;
+use ef_tests::servers::postgres::{GUARDED, Postgres};
 use ef_tests::table::objects;
 use ef_tests::{Run, efctl};
 use rand::rngs::SmallRng;
@@ -24,6 +26,13 @@ fn table(postgres: &Postgres, name: &str, columns: &str, more: &str) -> String {
 
 #[test]
 fn each_row_is_there_once_after_fifty_kills() {
+    let Some(postgres) = Postgres::shared("the script with fifty kills") else { return };
+    let table = example::fifty_kills("postgres", &[&postgres.url(), "postgres"]);
+    assert_eq!(postgres.ask(&format!("SELECT count(*), count(DISTINCT n) FROM {table}")), "60000|60000");
+}
+
+#[test]
+fn rows_and_changes_are_there_once_after_kills_of_the_job_and_of_its_connections() {
     const KILLS: u32 = 50;
     let Some(postgres) = Postgres::shared("tables in PostgreSQL") else { return };
     let (seed, work) = (seed(), tempfile::tempdir().expect("a temporary directory"));
@@ -91,6 +100,82 @@ fn each_row_is_there_once_after_fifty_kills() {
     assert_eq!(postgres.ask("SELECT * FROM counts ORDER BY 1"), lines(expected), "EDGEFLOW_SEED={seed}");
     let expected = sizes.iter().map(|(n, devices)| format!("{n}|{devices}")).collect();
     assert_eq!(postgres.ask("SELECT * FROM sizes ORDER BY 1"), lines(expected), "EDGEFLOW_SEED={seed}");
+}
+
+/// The sink is in a task that reads from other tasks, and gets about 330 MiB of compressed rows.
+#[test]
+fn job_waits_for_a_server_that_stalls_while_more_rows_come_than_a_sink_may_hold() {
+    const ROWS: u32 = 650_000;
+    let Some(postgres) = Postgres::shared("a stalled PostgreSQL") else { return };
+    let work = tempfile::tempdir().expect("a temporary directory");
+    postgres.ask(
+        "CREATE UNLOGGED TABLE bulky (id int, payload text, n bigint);
+         CREATE TABLE stalled AS SELECT 1;
+         CREATE FUNCTION stall() RETURNS trigger LANGUAGE plpgsql AS
+           'BEGIN WHILE EXISTS (SELECT FROM stalled) LOOP PERFORM pg_sleep(0.05); END LOOP; RETURN NULL; END';
+         CREATE TRIGGER stall BEFORE INSERT ON bulky EXECUTE FUNCTION stall()",
+    );
+    let sql = format!(
+        "SET 'execution.checkpointing.interval' = '1 h'; SET 'restart-strategy.type' = 'none';
+         CREATE TABLE src (id INT, payload STRING, at AS PROCTIME()) WITH ('connector' = 'datagen', 'fields.payload.length' = '1000',
+           'fields.id.kind' = 'sequence', 'fields.id.start' = '1', 'fields.id.end' = '{ROWS}');
+         {}
+         INSERT INTO bulky
+         SELECT id, payload, COUNT(*) OVER (PARTITION BY id < 0 ORDER BY at ROWS BETWEEN 1 PRECEDING AND CURRENT ROW) FROM src;",
+        table(postgres, "bulky", "id INT, payload STRING, n BIGINT", ", 'sink.delivery-guarantee' = 'exactly-once'"),
+    );
+    let mut running =
+        Run::sql(work.path(), &sql).args(&["--state-dir", "state", "-p", "2"]).start().expect("efctl starts");
+    let stalls = || postgres.ask("SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'COPY %bulky%'") != "0";
+    running.until(stalls).expect("the first rows are on their way");
+    running.until_idle().expect("the job waits");
+    assert!(!running.ended(), "{:?}", running.wait());
+    postgres.ask("DELETE FROM stalled");
+    running.wait().expect("it ends").success();
+    assert_eq!(
+        postgres.ask("SELECT count(*), count(DISTINCT id) FROM bulky; DROP TABLE bulky"),
+        format!("{ROWS}|{ROWS}")
+    );
+}
+
+#[test]
+fn server_is_checked_by_its_certificate_and_the_role_by_its_password() {
+    let Some(postgres) = Postgres::shared("TLS to PostgreSQL") else { return };
+    let work = tempfile::tempdir().expect("a temporary directory");
+    postgres.ask(&format!(
+        "CREATE ROLE {GUARDED} LOGIN PASSWORD 'sésame ouvre'; CREATE TABLE secured (id int); GRANT ALL ON secured TO {GUARDED}"
+    ));
+    let write = |authority: Option<&Certificates>, password: &str| {
+        let (mode, pem) = match authority {
+            Some(made) => {
+                let pem = std::fs::read_to_string(made.authority()).expect("readable");
+                ("verify-full", format!(", 'tls.ca.pem' = '{pem}'"))
+            }
+            None => ("disable", String::new()),
+        };
+        let sql = format!(
+            "SET 'restart-strategy.type' = 'none';
+             CREATE TABLE secured (id INT) WITH ('connector' = 'postgres', 'url' = '{}?sslmode={mode}', 'table-name' = 'secured',
+               'username' = '{GUARDED}', 'password' = '${{secret:role}}', 'sink.max-retries' = '1',
+               'sink.delivery-guarantee' = 'at-least-once'{pem});
+             INSERT INTO secured VALUES (1);",
+            postgres.url()
+        );
+        Run::sql(work.path(), &sql).env("EDGEFLOW_SECRET_ROLE", password).done()
+    };
+    let (ours, other) = (postgres.certificates(), Certificates::make().expect("openssl makes certificates"));
+    for (authority, password, cause) in [
+        (Some(&other), "sésame ouvre", "certificate"),
+        (Some(ours), "not the word", "password authentication failed"),
+        (None, "sésame ouvre", "no encryption"),
+    ] {
+        let done = write(authority, password);
+        assert!(done.code == Some(1) && done.stderr.contains(cause), "{cause}: {done:?}");
+        assert!(!done.stderr.contains(password), "{}", done.stderr);
+    }
+    assert_eq!(postgres.ask("SELECT count(*) FROM secured"), "0");
+    write(Some(ours), "sésame ouvre").success();
+    assert_eq!(postgres.ask("SELECT DISTINCT id FROM secured"), "1");
 }
 
 const TYPES: &str = "id INT, b BOOLEAN, i1 TINYINT, i2 SMALLINT, i8 BIGINT, f4 FLOAT, f8 DOUBLE, n DECIMAL(38, 10), s STRING, \

@@ -188,6 +188,21 @@ impl Running {
         Ok(())
     }
 
+    /// Waits until the process has used at most a hundredth of a core for a second, or has ended.
+    pub fn until_idle(&mut self) -> Result<()> {
+        let stat = format!("/proc/{}/stat", self.child.id());
+        // Fields 14 and 15 are the time in the program and in the kernel, in hundredths of a second.
+        let used = || -> u64 {
+            let text = std::fs::read_to_string(&stat).unwrap_or_default();
+            text.split(' ').skip(13).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).sum()
+        };
+        self.until(|| {
+            let before = used();
+            wait::lasting(Duration::from_secs(1));
+            used() <= before + 1
+        })
+    }
+
     pub fn wait(mut self) -> Result<Done> {
         self.until(|| false)?;
         self.done()

@@ -1,10 +1,11 @@
-//! Real servers of others that the connectors speak with: Apache Kafka, Mosquitto, PostgreSQL, Redis. Each runs on free ports of
+//! Real servers of others that the connectors speak with: Apache Kafka, Mosquitto, Redis and databases. Each runs on free ports of
 //! this machine, can be killed, stopped, frozen and started again on the same ports and data, and ends with the tests.
 //! And a web service within the test itself.
 
 pub mod certificates;
 pub mod duckdb;
 pub mod http;
+pub mod influxdb;
 pub mod kafka;
 mod keeper;
 mod maven;
@@ -16,5 +17,6 @@ pub mod programs;
 pub mod questdb;
 pub mod redis;
 mod server;
+pub mod victoriametrics;
 
 pub use certificates::Certificates;

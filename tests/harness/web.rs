@@ -19,6 +19,11 @@ impl Page {
     }
 }
 
+/// A value in the query of an address.
+pub fn encoded(value: &str) -> String {
+    value.bytes().map(|byte| format!("%{byte:02X}")).collect()
+}
+
 /// `address`: as in the line `ready … http=ADDRESS`.
 pub fn page(address: &str, path: &str) -> Result<Page> {
     page_of(address, address, path)

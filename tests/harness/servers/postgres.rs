@@ -1,12 +1,12 @@
 //! A real PostgreSQL, and questions to it by `psql`, as a user asks them.
 
-use super::programs;
 use super::server::{Program, Server};
+use super::{Certificates, programs};
 use crate::missing::{is_root, missing};
 use crate::process::Process;
 use crate::wait;
 use anyhow::{Context, Result, ensure};
-use std::os::unix::fs::chown;
+use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,6 +15,9 @@ use std::time::Duration;
 
 /// `nobody`: PostgreSQL does not run as root.
 const NOBODY: u32 = 65_534;
+
+/// The role that is let in only over TLS and with its password. A test has to create it.
+pub const GUARDED: &str = "guarded";
 
 static SHARED: OnceLock<Result<Postgres, String>> = OnceLock::new();
 
@@ -63,6 +66,10 @@ impl Postgres {
         format!("postgresql://127.0.0.1:{}/postgres", self.port())
     }
 
+    pub fn certificates(&self) -> &Certificates {
+        &self.server.program().certificates
+    }
+
     /// What `psql` prints for these statements: a line for each row, with `|` between values and `NULL`.
     #[track_caller]
     pub fn ask(&self, sql: &str) -> String {
@@ -84,7 +91,7 @@ impl Postgres {
             "-c",
             sql,
         ]);
-        let done = command.output().context("psql starts")?;
+        let done = command.env("PGSSLMODE", "disable").output().context("psql starts")?;
         ensure!(done.status.success(), "psql: {}", String::from_utf8_lossy(&done.stderr));
         Ok(String::from_utf8(done.stdout)?.trim_end().to_owned())
     }
@@ -106,6 +113,7 @@ struct Cluster {
     /// The directory that has `postgres` and `initdb`.
     programs: PathBuf,
     psql: PathBuf,
+    certificates: Certificates,
 }
 
 impl Cluster {
@@ -119,7 +127,8 @@ impl Cluster {
             Some(programs) => programs,
             None => programs::find("initdb", "postgresql")?.parent().expect("a file has a folder").to_owned(),
         };
-        Ok(Cluster { programs, psql })
+        let certificates = Certificates::make().map_err(|error| format!("{error:#}"))?;
+        Ok(Cluster { programs, psql, certificates })
     }
 
     fn command(&self, program: &str, home: &Path) -> Command {
@@ -144,13 +153,24 @@ impl Program for Cluster {
         initdb.args(["-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", "--no-sync", "--no-instructions"]);
         let done = initdb.output()?;
         ensure!(done.status.success(), "initdb: {}", String::from_utf8_lossy(&done.stderr));
-        Ok(())
+        for (from, name) in [(self.certificates.server(), "server.crt"), (self.certificates.server_key(), "server.key")]
+        {
+            let file = home.join("data").join(name);
+            std::fs::copy(from, &file)?;
+            std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600))?;
+            if is_root() {
+                chown(&file, Some(NOBODY), Some(NOBODY))?;
+            }
+        }
+        let access =
+            format!("hostssl all {GUARDED} 127.0.0.1/32 scram-sha-256\nhost all postgres 127.0.0.1/32 trust\n");
+        Ok(std::fs::write(home.join("data/pg_hba.conf"), access)?)
     }
 
     fn command(&self, home: &Path, ports: &[u16]) -> Command {
         let mut command = Cluster::command(self, "postgres", home);
         // What was written outlives the process without it, and no test cuts the power.
-        for setting in ["fsync=off", "listen_addresses=127.0.0.1", "unix_socket_directories="] {
+        for setting in ["fsync=off", "ssl=on", "listen_addresses=127.0.0.1", "unix_socket_directories="] {
             command.args(["-c", setting]);
         }
         command.args(["-p", &ports[0].to_string()]);

@@ -4,10 +4,9 @@ use super::maven;
 use super::server::{Program, Server};
 use crate::missing::missing;
 use crate::process::Process;
-use crate::web::ask;
+use crate::web::{ask, encoded};
 use anyhow::{Result, ensure};
 use serde_json::Value;
-use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -38,9 +37,7 @@ impl QuestDb {
 }
 
 fn query(address: &str, sql: &str) -> Result<Vec<Vec<Value>>> {
-    let mut path = "/exec?query=".to_owned();
-    sql.bytes().for_each(|byte| write!(path, "%{byte:02X}").expect("a string"));
-    let page = ask(address, "GET", &path, &[], "")?;
+    let page = ask(address, "GET", &format!("/exec?query={}", encoded(sql)), &[], "")?;
     ensure!(page.status == 200, "{sql}: {}", page.body);
     let rows = page.json()["dataset"].take();
     Ok(if rows.is_null() { Vec::new() } else { serde_json::from_value(rows)? })

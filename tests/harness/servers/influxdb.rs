@@ -1,0 +1,75 @@
+//! A real InfluxDB 1, with the database `test`.
+
+use super::programs;
+use super::server::{Program, Server};
+use crate::missing::missing;
+use crate::process::Process;
+use crate::web::{ask, encoded};
+use anyhow::{Result, ensure};
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+pub struct InfluxDb {
+    server: Server<Daemon>,
+}
+
+impl InfluxDb {
+    /// None, and `what` is said not to have run, where the machine has none.
+    #[track_caller]
+    pub fn start(what: &str) -> Option<InfluxDb> {
+        let program = programs::find("influxd", "influxdb").map_err(|lack| missing(what, &lack)).ok()?;
+        Some(InfluxDb { server: Server::start(Daemon { program }).unwrap_or_else(|e| panic!("{e:#}")) })
+    }
+
+    /// `127.0.0.1:8086`
+    pub fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.server.port(0))
+    }
+
+    /// The rows of a statement in InfluxQL. Each begins with its time.
+    pub fn query(&self, statement: &str) -> Result<Vec<Vec<Value>>> {
+        query(&self.address(), statement)
+    }
+}
+
+fn query(address: &str, statement: &str) -> Result<Vec<Vec<Value>>> {
+    let page = ask(address, "POST", &format!("/query?db=test&q={}", encoded(statement)), &[], "")?;
+    ensure!(page.status == 200, "{statement}: {}", page.body);
+    let result = &page.json()["results"][0];
+    ensure!(result["error"].is_null(), "{statement}: {}", page.body);
+    let rows = &result["series"][0]["values"];
+    Ok(if rows.is_null() { Vec::new() } else { serde_json::from_value(rows.clone())? })
+}
+
+struct Daemon {
+    program: PathBuf,
+}
+
+impl Program for Daemon {
+    const NAME: &'static str = "influxd";
+    const PORTS: usize = 2;
+
+    fn prepare(&self, home: &Path, ports: &[u16]) -> Result<()> {
+        // Debian's build and the makers' have different options that turn usage reports off.
+        let configuration = format!(
+            "reporting-enabled = false\nreporting-disabled = true\nbind-address = '127.0.0.1:{}'\n\
+             [meta]\ndir = 'meta'\n\
+             [data]\ndir = 'data'\nwal-dir = 'wal'\nquery-log-enabled = false\n\
+             [monitor]\nstore-enabled = false\n\
+             [http]\nbind-address = '127.0.0.1:{}'\nlog-enabled = false\n",
+            ports[1], ports[0]
+        );
+        Ok(std::fs::write(home.join("influxdb.conf"), configuration)?)
+    }
+
+    fn command(&self, home: &Path, _: &[u16]) -> Command {
+        let mut command = Command::new(&self.program);
+        command.args(["-config", "influxdb.conf"]).current_dir(home);
+        command
+    }
+
+    fn ready(&self, _: &Process, ports: &[u16]) -> bool {
+        query(&format!("127.0.0.1:{}", ports[0]), "CREATE DATABASE test").is_ok()
+    }
+}

@@ -1,0 +1,63 @@
+//! A real VictoriaMetrics that keeps one sample for each series and time.
+
+use super::programs;
+use super::server::{Program, Server};
+use crate::missing::missing;
+use crate::process::Process;
+use crate::table::{Object, objects};
+use crate::web::{encoded, page};
+use anyhow::{Result, ensure};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+pub struct VictoriaMetrics {
+    server: Server<Daemon>,
+}
+
+impl VictoriaMetrics {
+    /// None, and `what` is said not to have run, where the machine has none.
+    #[track_caller]
+    pub fn start(what: &str) -> Option<VictoriaMetrics> {
+        let found = programs::find("victoria-metrics", "victoria-metrics");
+        let program = found.map_err(|lack| missing(what, &lack)).ok()?;
+        Some(VictoriaMetrics { server: Server::start(Daemon { program }).unwrap_or_else(|e| panic!("{e:#}")) })
+    }
+
+    /// `127.0.0.1:8428`
+    pub fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.server.port(0))
+    }
+
+    /// The series that a selector matches, each with `metric`, `values` and `timestamps`.
+    pub fn series(&self, selector: &str) -> Result<Vec<Object>> {
+        page(&self.address(), "/internal/force_flush")?;
+        let page = page(&self.address(), &format!("/api/v1/export?match[]={}", encoded(selector)))?;
+        ensure!(page.status == 200, "{selector}: {}", page.body);
+        Ok(objects(&page.body))
+    }
+}
+
+struct Daemon {
+    program: PathBuf,
+}
+
+impl Program for Daemon {
+    const NAME: &'static str = "victoria-metrics";
+    const PORTS: usize = 1;
+
+    fn prepare(&self, _: &Path, _: &[u16]) -> Result<()> {
+        Ok(())
+    }
+
+    fn command(&self, home: &Path, ports: &[u16]) -> Command {
+        let mut command = Command::new(&self.program);
+        command.arg(format!("-httpListenAddr=127.0.0.1:{}", ports[0])).current_dir(home);
+        command.args(["-storageDataPath=data", "-retentionPeriod=100y", "-dedup.minScrapeInterval=1ms"]);
+        command.arg("-memory.allowedBytes=256MB");
+        command
+    }
+
+    fn ready(&self, _: &Process, ports: &[u16]) -> bool {
+        page(&format!("127.0.0.1:{}", ports[0]), "/health").is_ok_and(|page| page.status == 200)
+    }
+}
