@@ -78,7 +78,7 @@ impl RelationPlanner for TableCalls {
                 None => Err(PlannerError::new("MATCH_RECOGNIZE without a pattern", call.span)),
             },
             STATE_TTL => match call.args.as_slice() {
-                [Argument { value: ArgumentValue::Millis(ms), .. }] => Ok(ttl::node(input, *ms)),
+                [Argument { value: ArgumentValue::Number(ms), .. }] => Ok(ttl::node(input, *ms)),
                 _ => Err(PlannerError::new("a hint without its time", call.span)),
             },
             EXCEPT_ALL | INTERSECT_ALL => {
@@ -144,7 +144,7 @@ impl TableCalls {
             match &arg.value {
                 ArgumentValue::Model(name) => model = Some((name, arg.span)),
                 ArgumentValue::Descriptor(idents) => columns = Some((idents, arg.span)),
-                ArgumentValue::Millis(_) | ArgumentValue::Words(_) => {}
+                ArgumentValue::Number(_) | ArgumentValue::Words(_) => {}
             }
         }
         let (Some((name, model_at)), Some((idents, at))) = (model, columns) else {

@@ -24,7 +24,7 @@ pub fn window(
     for arg in &call.args {
         match &arg.value {
             ArgumentValue::Descriptor(columns) => column = Some((columns, arg.span)),
-            ArgumentValue::Millis(millis) => lengths.push((*millis, arg.span)),
+            ArgumentValue::Number(millis) => lengths.push((*millis, arg.span)),
             ArgumentValue::Model(_) | ArgumentValue::Words(_) => {}
         }
     }
@@ -34,7 +34,7 @@ pub fn window(
     };
     let time = time_attribute(&input, ident)?;
     // Only offsets may be zero or negative.
-    let intervals = parameters.iter().filter(|(_, kind)| *kind == ParameterKind::Interval);
+    let intervals = parameters.iter().filter(|(_, kind)| matches!(kind, ParameterKind::Number(_)));
     let mandatory: Vec<&str> = intervals.map(|(name, _)| *name).collect();
     if let Some((_, at)) = lengths.iter().take(mandatory.len()).find(|(millis, _)| *millis <= 0) {
         return Err(PlannerError::new(format!("{name} with a length of zero or less"), *at)

@@ -368,7 +368,7 @@ impl Rewriter {
             if let ControlFlow::Break(error) = VisitMut::visit(&mut input, self) {
                 return Err(*error);
             }
-            let args = vec![Argument { value: ArgumentValue::Millis(ttl.ms), span: ttl.span }];
+            let args = vec![Argument { value: ArgumentValue::Number(ttl.ms), span: ttl.span }];
             let (function, span) = (STATE_TTL.to_string(), ttl.span);
             let call = TableCall { function, input, other: None, recognize: None, partition_by: vec![], args, span };
             *factor = self.replace(call, Some(alias));

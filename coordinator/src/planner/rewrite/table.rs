@@ -5,7 +5,6 @@ use super::table_call::{Argument, ArgumentValue, TableCall, named};
 use crate::planner::statement::table_functions::{ParameterKind, TABLE_FUNCTIONS, TableFunction};
 use crate::planner::statement::tokens::TABLE_ARGUMENT;
 use crate::planner::text::error::{PlannerError, Span};
-use crate::planner::text::interval;
 use crate::planner::text::token::span;
 use datafusion_sql::sqlparser::ast::{
     Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, ObjectNamePart, Spanned, TableFactor,
@@ -74,7 +73,7 @@ impl Rewriter {
                 return wrong(format!("{name} without its argument {parameter}"), at);
             };
             let value = match kind {
-                ParameterKind::Table => {
+                ParameterKind::Table | ParameterKind::KeyedTable => {
                     let Some((input, partition_by)) = table_argument(value) else {
                         return wrong(format!("`{value}` is not a table"), at);
                     };
@@ -96,8 +95,8 @@ impl Rewriter {
                     Some(words) => ArgumentValue::Words(words),
                     None => return wrong(format!("`{value}` is no MAP of texts"), at),
                 },
-                ParameterKind::Interval | ParameterKind::OptionalInterval => match interval::millis(value) {
-                    Ok(millis) => ArgumentValue::Millis(millis),
+                ParameterKind::Number(read) | ParameterKind::OptionalNumber(read) => match read(value) {
+                    Ok(number) => ArgumentValue::Number(number),
                     Err(message) => return wrong(message, at),
                 },
             };
@@ -106,7 +105,8 @@ impl Rewriter {
         if !call.partition_by.is_empty() && name.ends_with("_CHANGELOG") {
             return wrong(format!("PARTITION BY in {name}"), at);
         }
-        if !call.partition_by.is_empty() && name != "SESSION" {
+        let is_keyed = shape.parameters.iter().any(|(_, kind)| matches!(kind, ParameterKind::KeyedTable));
+        if !call.partition_by.is_empty() && !is_keyed {
             return Err(PlannerError::new(format!("PARTITION BY in {name}"), at)
                 .hint("accepted: GROUP BY over the window; only SESSION takes PARTITION BY"));
         }

@@ -43,8 +43,8 @@ pub struct Argument {
 #[derive(Clone, Debug)]
 pub enum ArgumentValue {
     Descriptor(Vec<Ident>),
-    /// An INTERVAL literal of days or less.
-    Millis(i64),
+    /// A literal; an INTERVAL in milliseconds.
+    Number(i64),
     /// A MAP of texts.
     Words(Vec<(String, String)>),
     Model(String),

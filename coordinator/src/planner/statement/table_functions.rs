@@ -1,7 +1,9 @@
 //! Functions that take a table, which are called only as `TABLE(…)` in FROM. Each has one row: its name, its parameters
 //! and its result.
 
+use crate::planner::text::interval;
 use ParameterKind::*;
+use datafusion_sql::sqlparser::ast::Expr;
 use ef_proto::plan::Window;
 
 pub type Parameter = (&'static str, ParameterKind);
@@ -9,7 +11,8 @@ pub type Parameter = (&'static str, ParameterKind);
 // The parameters of window functions.
 const DATA: Parameter = ("DATA", Table);
 const TIMECOL: Parameter = ("TIMECOL", Descriptor);
-const OFFSET: Parameter = ("OFFSET", OptionalInterval);
+const OFFSET: Parameter = ("OFFSET", OptionalNumber(interval::millis));
+const INTERVAL: ParameterKind = Number(interval::millis);
 
 pub struct TableFunction {
     pub name: &'static str,
@@ -28,12 +31,17 @@ pub enum Gives {
     Changelog,
 }
 
-#[derive(Clone, Copy, PartialEq)]
+/// Reads a literal as a number, or says what is wrong with it.
+type Literal = fn(&Expr) -> Result<i64, String>;
+
+#[derive(Clone, Copy)]
 pub enum ParameterKind {
     Table,
+    /// A table that may have a `PARTITION BY`.
+    KeyedTable,
     Descriptor,
-    Interval,
-    OptionalInterval,
+    Number(Literal),
+    OptionalNumber(Literal),
     OptionalDescriptor,
     OptionalWords,
     Model,
@@ -41,32 +49,32 @@ pub enum ParameterKind {
 
 impl ParameterKind {
     pub const fn is_optional(self) -> bool {
-        matches!(self, OptionalInterval | OptionalDescriptor | OptionalWords)
+        matches!(self, OptionalNumber(_) | OptionalDescriptor | OptionalWords)
     }
 }
 
 const ALL: &[TableFunction] = &[
     TableFunction {
         name: "TUMBLE",
-        parameters: &[DATA, TIMECOL, ("SIZE", Interval), OFFSET],
+        parameters: &[DATA, TIMECOL, ("SIZE", INTERVAL), OFFSET],
         usage: "accepted: TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '10' SECOND [, offset])",
         gives: Gives::Windows(|[size_ms, offset_ms, _]| Window::Tumble { size_ms, offset_ms }),
     },
     TableFunction {
         name: "HOP",
-        parameters: &[DATA, TIMECOL, ("SLIDE", Interval), ("SIZE", Interval), OFFSET],
+        parameters: &[DATA, TIMECOL, ("SLIDE", INTERVAL), ("SIZE", INTERVAL), OFFSET],
         usage: "accepted: HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '2' SECOND (slide), INTERVAL '10' SECOND (size) [, offset])",
         gives: Gives::Windows(|[slide_ms, size_ms, offset_ms]| Window::Hop { size_ms, slide_ms, offset_ms }),
     },
     TableFunction {
         name: "CUMULATE",
-        parameters: &[DATA, TIMECOL, ("STEP", Interval), ("SIZE", Interval), OFFSET],
+        parameters: &[DATA, TIMECOL, ("STEP", INTERVAL), ("SIZE", INTERVAL), OFFSET],
         usage: "accepted: CUMULATE(TABLE t, DESCRIPTOR(ts), INTERVAL '2' MINUTE (step), INTERVAL '10' MINUTE (size) [, offset])",
         gives: Gives::Windows(|[step_ms, max_ms, offset_ms]| Window::Cumulate { max_ms, step_ms, offset_ms }),
     },
     TableFunction {
         name: "SESSION",
-        parameters: &[DATA, TIMECOL, ("GAP", Interval)],
+        parameters: &[("DATA", KeyedTable), TIMECOL, ("GAP", INTERVAL)],
         usage: "accepted: SESSION(TABLE t PARTITION BY key, DESCRIPTOR(ts), INTERVAL '5' MINUTE (gap))",
         gives: Gives::Windows(|[gap_ms, ..]| Window::Session { gap_ms }),
     },
