@@ -19,7 +19,7 @@ use ef_proto::place::Tier;
 use ef_proto::plan::{Heir, Plan};
 pub use logical::catalog::{Catalog, Column, ColumnKind, PlannerTable, Table, View, Watermark};
 pub use logical::inspector::{ModelInspector, descriptor_key, module_key};
-pub use logical::nodes::{PredictNode, TimeAttribute, WindowTvf};
+pub use logical::nodes::{TimeAttribute, WindowTvf};
 use logical::opaque;
 pub use lower::options::{Cut, PlanOptions};
 use lower::{Lowered, config};

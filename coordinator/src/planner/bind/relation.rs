@@ -5,7 +5,7 @@ use super::window::window;
 use super::{changelog, multiset, recognize};
 use crate::planner::logical::catalog::Table;
 use crate::planner::logical::lookup::LookupSource;
-use crate::planner::logical::nodes::PredictNode;
+use crate::planner::logical::nodes::OperatorNode;
 use crate::planner::logical::ttl;
 use crate::planner::logical::unnest::scan;
 use crate::planner::rewrite::sets::{EXCEPT_ALL, INTERSECT_ALL};
@@ -208,7 +208,7 @@ impl TableCalls {
             true => input,
             false => LogicalPlanBuilder::from(input).project(columns.iter().cloned().chain(casts.clone()))?.build()?,
         };
-        let node = PredictNode::try_new(input, model.clone(), args, call.span)?;
+        let node = OperatorNode::try_new(input, model.clone(), args, call.span)?;
         let plan = LogicalPlan::Extension(Extension { node: Arc::new(node) });
         if casts.is_empty() {
             return Ok(plan);

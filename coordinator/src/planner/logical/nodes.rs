@@ -1,14 +1,15 @@
-//! Two nodes that DataFusion lacks: a window table-valued function and `ML_PREDICT`.
+//! Two nodes that DataFusion lacks: a window table-valued function, and a table function that is one operator.
 //!
 //! Both only append columns to their input, so DataFusion's rules may prune columns below them. Columns are stored as
 //! expressions, not as positions, because the optimizer reorders inputs; [`WindowTvf::time_index`] and
-//! [`PredictNode::arg_indices`] return the current positions.
+//! [`OperatorNode::arg_indices`] return the current positions.
 
 use crate::planner::text::error::Span;
 use arrow_schema::Field as ArrowField;
 use datafusion_common::{Column, DFSchema, DFSchemaRef, DataFusionError, Result};
 use datafusion_expr::{Expr, InvariantLevel, LogicalPlan, UserDefinedLogicalNodeCore};
-use ef_proto::plan::{Model, Window};
+use ef_proto::plan::{Model, OperatorKind, Predict, Window};
+use ef_proto::schema::{DataType, Field};
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -50,8 +51,8 @@ pub struct WindowTvf {
 
 /// The types of [`WINDOW_COLUMNS`] for a time attribute of type `ty`. In a zone's time the bounds are what its clocks show,
 /// as in Flink.
-pub fn window_types(ty: &ef_proto::schema::DataType, local: bool) -> [ef_proto::schema::DataType; 3] {
-    let wall = ef_proto::schema::DataType::Timestamp(ef_proto::schema::Unit::Milli);
+pub fn window_types(ty: &DataType, local: bool) -> [DataType; 3] {
+    let wall = DataType::Timestamp(ef_proto::schema::Unit::Milli);
     let bound = if local { wall } else { ty.clone() };
     [bound.clone(), bound, ty.clone()]
 }
@@ -69,18 +70,14 @@ impl WindowTvf {
         zone: Option<String>,
     ) -> Result<WindowTvf> {
         let at = input.schema().index_of_column(time.column())?;
-        let ty = ef_proto::schema::DataType::from_arrow(input.schema().field(at).data_type());
+        let ty = DataType::from_arrow(input.schema().field(at).data_type());
         // Windows are counted in milliseconds, whatever the resolution of the time column.
         let ty = match ty {
-            Some(ef_proto::schema::DataType::Timestamp(_)) => {
-                ef_proto::schema::DataType::Timestamp(ef_proto::schema::Unit::Milli)
-            }
-            Some(ef_proto::schema::DataType::TimestampLtz(_)) => {
-                ef_proto::schema::DataType::TimestampLtz(ef_proto::schema::Unit::Milli)
-            }
+            Some(DataType::Timestamp(_)) => DataType::Timestamp(ef_proto::schema::Unit::Milli),
+            Some(DataType::TimestampLtz(_)) => DataType::TimestampLtz(ef_proto::schema::Unit::Milli),
             _ => return Err(DataFusionError::Plan(format!("`{}` is not a timestamp", time.column().name))),
         };
-        let zone = zone.filter(|_| matches!(ty, ef_proto::schema::DataType::TimestampLtz(_)));
+        let zone = zone.filter(|_| matches!(ty, DataType::TimestampLtz(_)));
         let types = window_types(&ty, zone.is_some());
         let added = WINDOW_COLUMNS.iter().zip(types).map(|(name, ty)| ArrowField::new(*name, ty.to_arrow(), false));
         let schema = append(input.schema(), added.collect())?;
@@ -181,34 +178,83 @@ impl PartialOrd for WindowTvf {
     }
 }
 
-/// `TABLE(ML_PREDICT(TABLE t, MODEL m, DESCRIPTOR(…)))`: the input's columns, then the model's outputs. A name that the
-/// input already has gets the suffix 0.
-#[derive(Clone, Debug, PartialEq)]
-pub struct PredictNode {
+/// A table function that is one operator. It takes no updates, and passes rows on with all their columns, so that their
+/// event time and their windows stay.
+pub trait TableOperator: fmt::Debug + Send + Sync {
+    /// The name in SQL.
+    fn function(&self) -> &'static str;
+
+    /// The type to which an argument is cast. None: it keeps its own.
+    fn arg_type(&self, _arg: usize) -> Option<&DataType> {
+        None
+    }
+
+    /// The columns that it appends.
+    fn added(&self) -> &[Field] {
+        &[]
+    }
+
+    /// `args`: the positions of [`OperatorNode::args`] in its input. `ttl_ms`: the time to live of its state.
+    fn make(&self, args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind;
+}
+
+/// `TABLE(ML_PREDICT(TABLE t, MODEL m, DESCRIPTOR(…)))`, with one argument for each declared input of the model.
+impl TableOperator for Model {
+    fn function(&self) -> &'static str {
+        "ML_PREDICT"
+    }
+
+    fn arg_type(&self, arg: usize) -> Option<&DataType> {
+        self.inputs.fields.get(arg).map(|field| &field.ty)
+    }
+
+    fn added(&self) -> &[Field] {
+        &self.outputs.fields
+    }
+
+    fn make(&self, args: Vec<usize>, _: Option<u64>) -> OperatorKind {
+        OperatorKind::Predict(Predict { model: self.clone(), args })
+    }
+}
+
+/// A call of a [`TableOperator`]: the input's columns, then those that it adds. A name that the input already has gets the
+/// suffix 0.
+#[derive(Clone, Debug)]
+pub struct OperatorNode {
     pub input: Arc<LogicalPlan>,
-    pub model: Arc<Model>,
-    /// The descriptor's columns: one for each declared input of the model.
+    pub operator: Arc<dyn TableOperator>,
+    /// The columns that the call names.
     pub args: Vec<Column>,
     pub schema: DFSchemaRef,
     /// The place of the call.
     pub span: Span,
 }
 
-impl PredictNode {
-    pub fn try_new(input: LogicalPlan, model: Arc<Model>, args: Vec<Column>, span: Span) -> Result<PredictNode> {
-        let schema = append(input.schema(), model.outputs.fields.iter().map(|field| field.to_arrow()).collect())?;
-        Ok(PredictNode { input: Arc::new(input), model, args, schema, span })
+impl OperatorNode {
+    pub fn try_new(
+        input: LogicalPlan,
+        operator: Arc<dyn TableOperator>,
+        args: Vec<Column>,
+        span: Span,
+    ) -> Result<OperatorNode> {
+        let schema = append(input.schema(), operator.added().iter().map(|field| field.to_arrow()).collect())?;
+        Ok(OperatorNode { input: Arc::new(input), operator, args, schema, span })
     }
 
     /// Positions of the arguments in the input.
     pub fn arg_indices(&self) -> Result<Vec<usize>> {
         self.args.iter().map(|column| self.input.schema().index_of_column(column)).collect()
     }
+
+    /// The operator, whatever the positions of its arguments are.
+    fn kind(&self) -> OperatorKind {
+        self.operator.make((0..self.args.len()).collect(), None)
+    }
 }
 
-impl UserDefinedLogicalNodeCore for PredictNode {
+impl UserDefinedLogicalNodeCore for OperatorNode {
     fn name(&self) -> &str {
-        "Predict"
+        self.operator.function()
     }
 
     fn inputs(&self) -> Vec<&LogicalPlan> {
@@ -228,22 +274,21 @@ impl UserDefinedLogicalNodeCore for PredictNode {
     }
 
     fn prevent_predicate_push_down_columns(&self) -> HashSet<String> {
-        self.schema.fields().iter().skip(self.input.schema().fields().len()).map(|f| f.name().clone()).collect()
+        // State depends on the rows before: none may be filtered out below it.
+        let free = if self.kind().has_state() { 0 } else { self.input.schema().fields().len() };
+        self.schema.fields().iter().skip(free).map(|f| f.name().clone()).collect()
     }
 
     fn fmt_for_explain(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        write!(f, "Predict: {} (", self.model.name)?;
-        for (i, column) in self.args.iter().enumerate() {
-            write!(f, "{}{column}", if i == 0 { "" } else { ", " })?;
-        }
-        f.write_str(")")
+        let args: Vec<String> = self.args.iter().map(Column::to_string).collect();
+        write!(f, "{}: {}", self.operator.function(), args.join(", "))
     }
 
-    fn with_exprs_and_inputs(&self, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<PredictNode> {
+    fn with_exprs_and_inputs(&self, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<OperatorNode> {
         let Some(input) = inputs.into_iter().next() else {
-            return Err(DataFusionError::Internal("ML_PREDICT needs its input".into()));
+            return Err(DataFusionError::Internal(format!("{} needs its input", self.operator.function())));
         };
-        PredictNode::try_new(input, self.model.clone(), columns(exprs)?, self.span)
+        OperatorNode::try_new(input, self.operator.clone(), columns(exprs)?, self.span)
     }
 
     fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
@@ -251,18 +296,24 @@ impl UserDefinedLogicalNodeCore for PredictNode {
     }
 }
 
-impl Eq for PredictNode {}
+impl PartialEq for OperatorNode {
+    fn eq(&self, other: &OperatorNode) -> bool {
+        (self.span, &self.args, &self.input) == (other.span, &other.args, &other.input) && self.kind() == other.kind()
+    }
+}
 
-impl Hash for PredictNode {
+impl Eq for OperatorNode {}
+
+impl Hash for OperatorNode {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.input.hash(state);
-        self.model.name.hash(state);
+        self.operator.function().hash(state);
         self.args.hash(state);
     }
 }
 
-impl PartialOrd for PredictNode {
-    fn partial_cmp(&self, other: &PredictNode) -> Option<Ordering> {
+impl PartialOrd for OperatorNode {
+    fn partial_cmp(&self, other: &OperatorNode) -> Option<Ordering> {
         (self == other).then_some(Ordering::Equal)
     }
 }

@@ -4,7 +4,7 @@
 //! `window_time`; an aggregate keeps only a window's time that it groups by.
 
 use super::catalog::{ColumnKind, PlannerTable};
-use super::nodes::{PredictNode, TimeAttribute, WindowTvf};
+use super::nodes::{OperatorNode, TimeAttribute, WindowTvf};
 use super::pattern::MatchNode;
 use super::temporal::TemporalNode;
 use super::ttl::TtlNode;
@@ -132,10 +132,10 @@ pub fn no_order(span: Span) -> PlannerError {
 
 /// The input of a node that passes columns on, and how many.
 fn passing(node: &dyn Any) -> Option<(&LogicalPlan, usize)> {
-    let predict = node.downcast_ref::<PredictNode>().map(|node| (&*node.input, node.input.schema().fields().len()));
+    let called = node.downcast_ref::<OperatorNode>().map(|node| (&*node.input, node.input.schema().fields().len()));
     let joined = node.downcast_ref::<TemporalNode>().map(|node| (&*node.left, node.left.schema().fields().len()));
     let kept = node.downcast_ref::<TtlNode>().map(|node| (&*node.input, node.input.schema().fields().len()));
-    predict.or(joined).or(kept).or_else(|| node.downcast_ref::<UnnestNode>().map(|node| (&*node.input, node.passed())))
+    called.or(joined).or(kept).or_else(|| node.downcast_ref::<UnnestNode>().map(|node| (&*node.input, node.passed())))
 }
 
 fn expression(expr: &Expr, input: &LogicalPlan) -> Result<Attribute, String> {

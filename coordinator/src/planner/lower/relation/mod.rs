@@ -23,7 +23,7 @@ pub mod window;
 use super::config::Settings;
 use super::graph::{Graph, NodeId};
 use crate::planner::logical::changelog::ChangelogNode;
-use crate::planner::logical::nodes::{PredictNode, WindowTvf};
+use crate::planner::logical::nodes::{OperatorNode, WindowTvf};
 use crate::planner::logical::pattern::MatchNode;
 use crate::planner::logical::subquery;
 use crate::planner::logical::temporal::TemporalNode;
@@ -35,7 +35,6 @@ use datafusion_common::DFSchema;
 use datafusion_expr::{Distinct, Expr as DfExpr, LogicalPlan, Union};
 use ef_proto::expr::{Expr, ExprKind, Scalar};
 use ef_proto::place::Constraint;
-use ef_proto::plan::{OperatorKind, Predict};
 use ef_proto::schema::{DataType, Field};
 use numbering::Numbering;
 use rel::Rel;
@@ -129,8 +128,8 @@ impl Lowering<'_> {
                 let node = extension.node.as_any();
                 if let Some(tvf) = node.downcast_ref::<WindowTvf>() {
                     self.window(tvf)
-                } else if let Some(predict) = node.downcast_ref::<PredictNode>() {
-                    self.predict(predict)
+                } else if let Some(call) = node.downcast_ref::<OperatorNode>() {
+                    self.operator(call)
                 } else if let Some(unnest) = node.downcast_ref::<UnnestNode>() {
                     self.unnest(unnest)
                 } else if let Some(pattern) = node.downcast_ref::<MatchNode>() {
@@ -210,10 +209,10 @@ impl Lowering<'_> {
         all.ok_or_else(|| PlannerError::new("a UNION of nothing", Span::UNKNOWN))
     }
 
-    pub fn predict(&mut self, node: &PredictNode) -> Result<Rel, PlannerError> {
+    pub fn operator(&mut self, node: &OperatorNode) -> Result<Rel, PlannerError> {
         let mut rel = self.rows(&node.input)?;
         if rel.changelog {
-            return Err(takes_no_changelog("ML_PREDICT", node.span));
+            return Err(takes_no_changelog(node.operator.function(), node.span));
         }
         let args = node.arg_indices().map_err(datafusion)?;
         // Arguments are cast to the declared types in additional columns after the input.
@@ -221,20 +220,20 @@ impl Lowering<'_> {
         let (mut exprs, mut names) = (Vec::new(), rel.names.clone());
         exprs.extend((0..visible).map(|i| Expr::column(i, rel.columns[i].ty.clone())));
         let mut at = Vec::with_capacity(args.len());
-        for (arg, declared) in args.into_iter().zip(&node.model.inputs.fields) {
-            if rel.columns[arg].ty == declared.ty {
+        for (number, arg) in args.into_iter().enumerate() {
+            let Some(declared) = node.operator.arg_type(number).filter(|ty| **ty != rel.columns[arg].ty) else {
                 at.push(arg);
                 continue;
-            }
+            };
             at.push(exprs.len());
-            exprs.push(expr::to_type(Expr::column(arg, rel.columns[arg].ty.clone()), &declared.ty));
-            names.push(Field::new(&rel.names[arg].name, declared.ty.clone(), true));
+            exprs.push(expr::to_type(Expr::column(arg, rel.columns[arg].ty.clone()), declared));
+            names.push(Field::new(&rel.names[arg].name, declared.clone(), true));
         }
         rel.project(exprs, names, &mut self.graph)?;
         rel.make(&mut self.graph)?;
         let mut schema = rel.base.clone();
         schema.fields.extend(fields(&node.schema).into_iter().skip(visible));
-        let kind = OperatorKind::Predict(Predict { model: (*node.model).clone(), args: at });
+        let kind = node.operator.make(at, self.ttl_ms(&rel));
         let port = self.graph.add(kind, vec![rel.ports.clone()], schema.clone(), false);
         let mut out = Rel::of(vec![port], schema, false);
         out.roles[..rel.roles.len()].copy_from_slice(&rel.roles);
