@@ -43,6 +43,7 @@ pub use common::{Residency, SourceCommon};
 pub use crossing::{crossing, crossing_name, sent_as};
 pub use csv::{Csv, CsvReading, DecimalMark};
 pub use described::{Described, DescribedLookup, DescribedSink, DescribedSource};
+pub use filesystem::{Compression, FilesystemSink, FilesystemSource};
 pub use given::{Given, Values};
 pub use http_sink::{HttpBody, HttpMethod, HttpSink, OnClientError};
 pub use json::{Json, NonFinite, TimestampFormat};
@@ -139,44 +140,6 @@ impl SinkConnector {
             SinkConnector::Described(sink) => &sink.connector.name,
         }
     }
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct FilesystemSource {
-    /// One file, a directory (all files below it whose names start with neither `.` nor `_`), or a glob. Relative to
-    /// the working directory of the process that reads.
-    pub path: String,
-    /// Some: keep following, looking for new files and new lines this often. None: bounded.
-    pub monitor_interval_ms: Option<u64>,
-    pub compression: Compression,
-    /// Uncompressed files larger than this are split for parallel reading. `'source.split-size'`, default 16 MiB.
-    pub split_bytes: u64,
-    /// `'source.on-truncated-archive'`: whether a compressed file that ends in the middle gives the rows before its end, or
-    /// fails the job. None: it fails a bounded source; a source that follows gives the rows and a warning, because the file
-    /// may still be written.
-    #[serde(default)]
-    pub keep_truncated: Option<bool>,
-}
-
-/// `'compression'`: by the file's ending (`.gz`, `.zst`) unless named.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Compression {
-    Auto,
-    None,
-    Gzip,
-    Zstd,
-}
-
-/// Writes `<path>/part-<job>-<incarnation>-<subtask>-<counter>.<ext>`; a file becomes visible (is renamed from its
-/// hidden in-progress name) only when the checkpoint that closed it has completed.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct FilesystemSink {
-    pub path: String,
-    /// `'sink.rolling-policy.file-size'`, default 128 MiB.
-    pub rolling_bytes: u64,
-    /// `'sink.rolling-policy.rollover-interval'`, default 30 min.
-    pub rolling_interval_ms: u64,
-    pub compression: Compression,
 }
 
 /// `'connector' = 'datagen'`. Row i is the same whatever the parallelism: its values follow from the seed, the

@@ -1,7 +1,8 @@
 //! `'connector' = 'filesystem'`: options for reading and writing files.
 
 use super::options::{OptionError, Options};
-use super::{Compression, FilesystemSink, FilesystemSource, Opt, format, units};
+use super::{Opt, format, units};
+use serde::{Deserialize, Serialize};
 
 const PATH: Opt = Opt::new(
     "path",
@@ -43,6 +44,44 @@ const ROLLING_INTERVAL: Opt = Opt::new(
 pub const OPTIONS: &[&Opt] =
     &[&PATH, &FORMAT, &COMPRESSION, &MONITOR_INTERVAL, &SPLIT_SIZE, &ON_TRUNCATED, &ROLLING_SIZE, &ROLLING_INTERVAL];
 pub const METADATA: &[&str] = &["file.path", "file.name", "file.size", "file.modification-time"];
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct FilesystemSource {
+    /// One file, a directory (all files below it whose names start with neither `.` nor `_`), or a glob. Relative to
+    /// the working directory of the process that reads.
+    pub path: String,
+    /// Some: keep following, looking for new files and new lines this often. None: bounded.
+    pub monitor_interval_ms: Option<u64>,
+    pub compression: Compression,
+    /// Uncompressed files larger than this are split for parallel reading. `'source.split-size'`, default 16 MiB.
+    pub split_bytes: u64,
+    /// `'source.on-truncated-archive'`: whether a compressed file that ends in the middle gives the rows before its end, or
+    /// fails the job. None: it fails a bounded source; a source that follows gives the rows and a warning, because the file
+    /// may still be written.
+    #[serde(default)]
+    pub keep_truncated: Option<bool>,
+}
+
+/// `'compression'`: by the file's ending (`.gz`, `.zst`) unless named.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Compression {
+    Auto,
+    None,
+    Gzip,
+    Zstd,
+}
+
+/// Writes `<path>/part-<job>-<incarnation>-<subtask>-<counter>.<ext>`; a file becomes visible (is renamed from its
+/// hidden in-progress name) only when the checkpoint that closed it has completed.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct FilesystemSink {
+    pub path: String,
+    /// `'sink.rolling-policy.file-size'`, default 128 MiB.
+    pub rolling_bytes: u64,
+    /// `'sink.rolling-policy.rollover-interval'`, default 30 min.
+    pub rolling_interval_ms: u64,
+    pub compression: Compression,
+}
 
 /// A table in both directions: it may be read by one statement and written by another.
 pub(super) struct Filesystem {
