@@ -5,7 +5,7 @@ use super::window::window;
 use super::{changelog, multiset, recognize};
 use crate::planner::logical::catalog::Table;
 use crate::planner::logical::lookup::LookupSource;
-use crate::planner::logical::nodes::PredictNode;
+use crate::planner::logical::nodes::OperatorNode;
 use crate::planner::logical::ttl;
 use crate::planner::logical::unnest::scan;
 use crate::planner::rewrite::sets::{EXCEPT_ALL, INTERSECT_ALL};
@@ -78,7 +78,7 @@ impl RelationPlanner for TableCalls {
                 None => Err(PlannerError::new("MATCH_RECOGNIZE without a pattern", call.span)),
             },
             STATE_TTL => match call.args.as_slice() {
-                [Argument { value: ArgumentValue::Millis(ms), .. }] => Ok(ttl::node(input, *ms)),
+                [Argument { value: ArgumentValue::Number(ms), .. }] => Ok(ttl::node(input, *ms)),
                 _ => Err(PlannerError::new("a hint without its time", call.span)),
             },
             EXCEPT_ALL | INTERSECT_ALL => {
@@ -144,7 +144,7 @@ impl TableCalls {
             match &arg.value {
                 ArgumentValue::Model(name) => model = Some((name, arg.span)),
                 ArgumentValue::Descriptor(idents) => columns = Some((idents, arg.span)),
-                ArgumentValue::Millis(_) | ArgumentValue::Words(_) => {}
+                ArgumentValue::Number(_) | ArgumentValue::Words(_) => {}
             }
         }
         let (Some((name, model_at)), Some((idents, at))) = (model, columns) else {
@@ -208,7 +208,7 @@ impl TableCalls {
             true => input,
             false => LogicalPlanBuilder::from(input).project(columns.iter().cloned().chain(casts.clone()))?.build()?,
         };
-        let node = PredictNode::try_new(input, model.clone(), args, call.span)?;
+        let node = OperatorNode::try_new(input, model.clone(), args, call.span)?;
         let plan = LogicalPlan::Extension(Extension { node: Arc::new(node) });
         if casts.is_empty() {
             return Ok(plan);
