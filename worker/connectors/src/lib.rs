@@ -51,6 +51,7 @@ mod sinks;
 mod source;
 pub mod staged;
 mod stdout;
+pub mod sync;
 #[cfg(test)]
 mod testing;
 pub mod typed;

@@ -7,11 +7,12 @@ mod task;
 pub use obstacles::{Obstacles, Reporter};
 pub use task::{Running, TaskClock, checkpoint_passed, runs_task, waits};
 
+use crate::sync::lock;
 use ef_proto::counters::{Counter, Counts};
 use ef_proto::ids::{DeploymentId, SubtaskId};
 use ef_proto::rpc::{Absence, Backlog, LateRow, SubtaskLoad, WaitsFor};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 /// Relaxed everywhere: each counter is read alone, and a reader may be a batch behind.
 #[derive(Debug, Default)]
@@ -83,7 +84,7 @@ impl OperatorMetrics {
 
     /// Keeps what nobody has said yet. False: it is known.
     pub fn note(&self, note: &Note) -> bool {
-        let mut notes = self.notes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notes = lock(&self.notes);
         let new = notes.len() < NOTES_MAX && notes.iter().all(|known| known.what != note.what);
         if new {
             notes.push(note.clone());
@@ -92,19 +93,19 @@ impl OperatorMetrics {
     }
 
     pub fn notes(&self) -> Vec<Note> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.notes).clone()
     }
 
     pub fn set_backlog(&self, backlog: Backlog) {
-        *self.backlog.lock().unwrap_or_else(PoisonError::into_inner) = Some(backlog);
+        *lock(&self.backlog) = Some(backlog);
     }
 
     pub fn set_absent(&self, absent: Vec<Absence>) {
-        *self.absent.lock().unwrap_or_else(PoisonError::into_inner) = absent;
+        *lock(&self.absent) = absent;
     }
 
     pub fn set_waits_for(&self, site: Option<WaitsFor>) {
-        *self.waits_for.lock().unwrap_or_else(PoisonError::into_inner) = site;
+        *lock(&self.waits_for) = site;
     }
 
     pub fn add(&self, counter: Counter, n: u64) {
@@ -138,11 +139,11 @@ impl Metered {
             watermark_ms: (watermark_ms != i64::MIN).then_some(watermark_ms),
             first_bad: self.metrics.first_error.get().or(self.metrics.field_error.get()).cloned(),
             first_late: self.metrics.first_late.get().copied(),
-            backlog: *self.metrics.backlog.lock().unwrap_or_else(PoisonError::into_inner),
-            absent: self.metrics.absent.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            backlog: *lock(&self.metrics.backlog),
+            absent: lock(&self.metrics.absent).clone(),
             obstacle: self.metrics.obstacles.worst(),
             idle: self.metrics.is_idle.load(Ordering::Relaxed),
-            waits_for: self.metrics.waits_for.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            waits_for: lock(&self.metrics.waits_for).clone(),
         }
     }
 }

@@ -2,15 +2,16 @@
 //! sinks send through the worker's own coordinator to the parent site.
 
 use super::bucket::Bucket;
-use super::listener::{Answers, Hub, Shared, attend, lock};
+use super::listener::{Answers, Hub, Shared, attend};
 use super::{KEEPALIVE, KEEPALIVE_BELOW};
+use crate::sync::lock;
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
 use ef_proto::wire::generated::bridge::Up;
 use ef_proto::wire::generated::bridge::bridge_server::{self, BridgeServer};
 use ef_proto::wire::generated::bridge::up::Body;
 use ef_tls::{Current, Role, Way};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
@@ -48,28 +49,24 @@ pub struct Share {
 }
 
 impl Share {
-    fn bucket(&self) -> MutexGuard<'_, Bucket> {
-        self.sending.bucket.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns when a chunk of this size may be sent. If the call is cancelled, the sink keeps its place in the queue.
     pub async fn turn(&self, bytes: u64) {
         loop {
             let now_us = self.sending.began.elapsed().as_micros() as u64;
-            let Some(wait_us) = self.bucket().take(self.id, bytes, now_us) else { return };
+            let Some(wait_us) = lock(&self.sending.bucket).take(self.id, bytes, now_us) else { return };
             tokio::time::sleep(Duration::from_micros(wait_us)).await;
         }
     }
 
     /// The sink has nothing to send.
     pub fn rest(&self) {
-        self.bucket().rest(self.id);
+        lock(&self.sending.bucket).rest(self.id);
     }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
-        self.bucket().leave(self.id);
+        lock(&self.sending.bucket).leave(self.id);
     }
 }
 
@@ -126,7 +123,7 @@ impl Bridges {
     /// `limit`: bytes per second for all sinks of the process together. Urgent sinks send first.
     pub(super) fn share(&self, limit: Option<u64>, urgent: bool) -> Share {
         let sending = self.sending.clone();
-        let id = sending.bucket.lock().unwrap_or_else(PoisonError::into_inner).join(limit, urgent);
+        let id = lock(&sending.bucket).join(limit, urgent);
         Share { sending, id }
     }
 
@@ -138,14 +135,14 @@ impl Bridges {
     /// `deleted`: sites that will not return, so that no source waits for them. `connected`: some site is connected,
     /// so that others may be given up.
     pub fn hear_of_sites(&self, deleted: Vec<String>, connected: bool) {
-        let mut sources = self.sources.lock();
+        let mut sources = lock(&self.sources.0);
         (sources.deleted, sources.connected) = (Arc::new(deleted.into_iter().collect()), connected);
         sources.hubs.values().for_each(|hub| sources.tell(hub));
     }
 
     /// Directs the calls of this stream to this hub, instead of one that was registered before.
     pub(super) fn register(&self, stream: &str, hub: Shared) -> Registration {
-        let mut sources = self.sources.lock();
+        let mut sources = lock(&self.sources.0);
         sources.tell(&hub);
         let before = sources.hubs.insert(stream.to_owned(), hub.clone());
         drop(sources);
@@ -176,12 +173,6 @@ impl Registered {
     }
 }
 
-impl Sources {
-    fn lock(&self) -> MutexGuard<'_, Registered> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 #[tonic::async_trait]
 impl bridge_server::Bridge for Sources {
     type LinkStream = Answers;
@@ -193,7 +184,7 @@ impl bridge_server::Bridge for Sources {
         let Some(Up { body: Some(Body::Hello(hello)) }) = &first else {
             return Err(Status::invalid_argument("the first message of a call is its Hello"));
         };
-        let hub = self.lock().hubs.get(&hello.stream).cloned();
+        let hub = lock(&self.0).hubs.get(&hello.stream).cloned();
         let nobody = || Status::unavailable(format!("no job reads stream '{}' here now", hello.stream));
         let hub = hub.ok_or_else(nobody)?;
         Ok(Response::new(attend(hub, first, messages)))
@@ -210,7 +201,7 @@ pub struct Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let mut sources = self.sources.lock();
+        let mut sources = lock(&self.sources.0);
         if sources.hubs.get(&self.stream).is_some_and(|hub| Arc::ptr_eq(hub, &self.hub)) {
             sources.hubs.remove(&self.stream);
         }

@@ -5,6 +5,7 @@ use super::receiver::{Action, Chunk, Event, Receiver};
 use super::{KEEPALIVE_ABOVE, KEEPALIVE_TIMEOUT, WINDOW_BYTES};
 use crate::error::{Code, Context as _, Error, Result, causes};
 use crate::journal;
+use crate::sync::lock;
 use ef_proto::connector::{BRIDGE_MESSAGE_BYTES_MAX, BridgeGap, BridgeSource};
 use ef_proto::wire::generated::bridge::bridge_server::{self, BridgeServer};
 use ef_proto::wire::generated::bridge::down::Answer;
@@ -13,7 +14,7 @@ use ef_proto::wire::generated::bridge::{Down, Up};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -151,10 +152,6 @@ impl Hub {
 }
 
 pub type Shared = Arc<Mutex<Hub>>;
-
-pub fn lock(hub: &Shared) -> MutexGuard<'_, Hub> {
-    hub.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// A listening thread. Dropping it closes all connections and the port.
 pub struct Listener {

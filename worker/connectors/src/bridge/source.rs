@@ -3,7 +3,7 @@
 
 use super::bridges::Registration;
 use super::lanes::{Kept, Lanes, Link};
-use super::listener::{Hub, Listener, Shared, lock};
+use super::listener::{Hub, Listener, Shared};
 use super::receiver::{Chunk, Cursor, Event, Receiver};
 use super::rows::Unpacker;
 use super::turns;
@@ -11,6 +11,7 @@ use crate::error::{Context, Error, Result};
 use crate::frame::END_OF_TIME;
 use crate::journal::CHUNK_HEAD;
 use crate::metrics::{Note, OperatorMetrics};
+use crate::sync::lock;
 use crate::{Clock, PartitionTimes, Place, Polled, Source, SourceBatch, check_version};
 use ef_proto::connector::BridgeSource as Options;
 use ef_proto::counters::Counter;

@@ -8,13 +8,14 @@ use super::sender::{Action, Event, Sender};
 use crate::error::{Code, Context, Error, Result, causes};
 use crate::journal::{Head, Reader};
 use crate::metrics::Reporter;
+use crate::sync::{lock, unpoisoned};
 use ef_proto::rpc::ObstacleKind;
 use ef_proto::wire::generated::bridge::bridge_client::BridgeClient;
 use ef_proto::wire::generated::bridge::up::Body;
 use ef_proto::wire::generated::bridge::{Down, Hello, Span, Up};
 use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
@@ -73,63 +74,58 @@ impl SharedProgress {
         SharedProgress { state, released: Condvar::new(), changed: Notify::new(), stopped: Notify::new() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn check(&self) -> Result<()> {
-        self.state().failed.clone().map_or(Ok(()), Err)
+        lock(&self.state).failed.clone().map_or(Ok(()), Err)
     }
 
     /// Waits for space: until more than the records below `released` can be deleted, or for a moment, because space
     /// may have been freed elsewhere.
     pub fn wait(&self, released: u64) -> Result<()> {
         let waits = |state: &mut State| state.released <= released && !state.left && state.failed.is_none();
-        let waited = self.released.wait_timeout_while(self.state(), LOOK, waits);
-        let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        state.go_on()
+        let waited = self.released.wait_timeout_while(lock(&self.state), LOOK, waits);
+        unpoisoned(waited).0.go_on()
     }
 
     pub fn identity(&self) -> Identity {
-        self.state().identity.clone()
+        lock(&self.state).identity.clone()
     }
 
     /// All records below this number may be sent.
     pub fn commit(&self, end: u64) {
-        self.state().committed = end;
+        lock(&self.state).committed = end;
         self.changed.notify_one();
     }
 
     pub fn committed(&self) -> u64 {
-        self.state().committed
+        lock(&self.state).committed
     }
 
     /// All records below this number can be deleted.
     pub fn released(&self) -> u64 {
-        self.state().released
+        lock(&self.state).released
     }
 
     /// The oldest record of the log, and the end of those that may be sent.
     fn holds(&self) -> (u64, u64) {
-        let state = self.state();
+        let state = lock(&self.state);
         (state.first, state.committed)
     }
 
     /// The oldest record of the log.
     pub fn begins_at(&self, first: u64) {
-        self.state().first = first;
+        lock(&self.state).first = first;
     }
 
     /// Older records are about to be deleted, even if they were not sent.
     pub fn drops(&self, first: u64, silent: Vec<Span>) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         (state.first, state.silent) = (first, silent);
         drop(state);
         self.changed.notify_one();
     }
 
     pub fn leave(&self) {
-        self.state().left = true;
+        lock(&self.state).left = true;
         self.released.notify_all();
     }
 
@@ -138,7 +134,7 @@ impl SharedProgress {
     }
 
     fn fail(&self, error: Error) {
-        self.state().failed.get_or_insert(error);
+        lock(&self.state).failed.get_or_insert(error);
         self.released.notify_all();
     }
 }
@@ -230,7 +226,7 @@ impl Uplink {
     }
 
     fn hello(&self, hello: Hello) -> Up {
-        Up { body: Some(Body::Hello(Hello { silent: self.progress.state().silent.clone(), ..hello })) }
+        Up { body: Some(Body::Hello(Hello { silent: lock(&self.progress.state).silent.clone(), ..hello })) }
     }
 
     /// Runs one connection to its end. `resumed`: whether rows could be sent.
@@ -284,7 +280,7 @@ impl Uplink {
                         match self.reader.chunk(next) {
                             Ok(chunk) => waits = Some((Head::read(&chunk).map_or(next, |head| head.end()), chunk)),
                             // The record was deleted to make room, which the sender learns next.
-                            Err(_) if self.progress.state().first > next => {}
+                            Err(_) if lock(&self.progress.state).first > next => {}
                             Err(error) => return Err(error.into()),
                         }
                     }
@@ -297,11 +293,11 @@ impl Uplink {
                             }
                             written => written.map_err(Ended::Forever)?,
                         }
-                        self.progress.state().identity = identity;
+                        lock(&self.progress.state).identity = identity;
                     }
                     Action::Release(next) => {
                         self.server.clear();
-                        let mut state = self.progress.state();
+                        let mut state = lock(&self.progress.state);
                         state.released = state.released.max(next);
                         drop(state);
                         self.progress.released.notify_all();

@@ -5,11 +5,12 @@ use crate::Place;
 use crate::error::{Code, Context, Error, Result};
 use crate::metrics::Reporter;
 use crate::net::retry::{Attempts, Policy, chance};
+use crate::sync::{lock, unpoisoned};
 use ef_proto::rpc::ObstacleKind;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// Bytes that may wait for one subtask, what is under way included. Some parcels, so that the task works on while one is
@@ -41,12 +42,8 @@ struct Shared<P> {
 }
 
 impl<P> Shared<P> {
-    fn lock(&self) -> MutexGuard<'_, State<P>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn leave(&self) {
-        self.lock().left = true;
+        lock(&self.state).left = true;
         self.delivered.notify_all();
         self.filled.notify_all();
     }
@@ -80,7 +77,7 @@ fn told_to_leave() -> Error {
 
 impl<P: Parcel> Outbox<P> {
     fn wait(&self, until: impl Fn(&State<P>) -> bool) -> Result<MutexGuard<'_, State<P>>> {
-        let mut state = self.shared.lock();
+        let mut state = lock(&self.shared.state);
         loop {
             if let Some(error) = &state.failed {
                 return Err(error.clone());
@@ -91,7 +88,7 @@ impl<P: Parcel> Outbox<P> {
             if until(&state) {
                 return Ok(state);
             }
-            state = self.shared.delivered.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = unpoisoned(self.shared.delivered.wait(state));
         }
     }
 
@@ -110,7 +107,7 @@ impl<P: Parcel> Outbox<P> {
     /// Without waiting: what a checkpoint held, before anything else comes.
     #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only Redis sinks keep rows in checkpoints"))]
     pub fn preload(&self, parcels: Vec<P>) {
-        let mut state = self.shared.lock();
+        let mut state = lock(&self.shared.state);
         state.open += parcels.len();
         state.bytes += parcels.iter().map(Parcel::bytes).sum::<usize>();
         state.waiting.extend(parcels);
@@ -122,8 +119,8 @@ impl<P: Parcel> Outbox<P> {
     pub fn reach(&self, within: Duration) -> Result<()> {
         self.push(P::default())?;
         let waits = |state: &mut State<P>| state.trouble.is_some() && state.failed.is_none() && !state.left;
-        let waited = self.shared.delivered.wait_timeout_while(self.shared.lock(), within, waits);
-        let state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        let waited = self.shared.delivered.wait_timeout_while(lock(&self.shared.state), within, waits);
+        let state = unpoisoned(waited).0;
         let away = state.trouble.iter().map(|why| Error::new(Code::Unavailable, why));
         state.failed.iter().cloned().chain(away).next().map_or(Ok(()), Err)
     }
@@ -140,12 +137,12 @@ impl<P: Parcel> Outbox<P> {
     }
 
     pub fn rows_dropped(&self) -> u64 {
-        self.shared.lock().rows_dropped
+        lock(&self.shared.state).rows_dropped
     }
 
     #[cfg(test)]
     pub fn retries(&self) -> u64 {
-        self.shared.lock().retries
+        lock(&self.shared.state).retries
     }
 
     /// Makes whoever waits here stop waiting.
@@ -178,12 +175,12 @@ impl<C: Carrier> Courier<C> {
             // A carrier takes out what has arrived.
             let bytes = parcel.bytes();
             if let Err(error) = self.deliver(&mut parcel) {
-                self.shared.lock().failed.get_or_insert(error);
+                lock(&self.shared.state).failed.get_or_insert(error);
                 self.shared.delivered.notify_all();
                 return;
             }
             self.server.clear();
-            let mut state = self.shared.lock();
+            let mut state = lock(&self.shared.state);
             state.trouble = None;
             state.open -= 1;
             state.bytes -= bytes;
@@ -193,7 +190,7 @@ impl<C: Carrier> Courier<C> {
     }
 
     fn next(&self) -> Option<C::Parcel> {
-        let mut state = self.shared.lock();
+        let mut state = lock(&self.shared.state);
         loop {
             if state.left {
                 return None;
@@ -201,7 +198,7 @@ impl<C: Carrier> Courier<C> {
             if let Some(parcel) = state.waiting.pop_front() {
                 return Some(parcel);
             }
-            state = self.shared.filled.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = unpoisoned(self.shared.filled.wait(state));
         }
     }
 
@@ -217,7 +214,7 @@ impl<C: Carrier> Courier<C> {
                 }
                 Outcome::Refused { rows, why } => {
                     tracing::warn!("{}: {rows} rows are dropped: {why}", self.name);
-                    self.shared.lock().rows_dropped += rows;
+                    lock(&self.shared.state).rows_dropped += rows;
                     if parcel.rows() == 0 {
                         return Ok(());
                     }
@@ -227,7 +224,7 @@ impl<C: Carrier> Courier<C> {
                 Outcome::Retry { why, after_ms } => (why, after_ms),
             };
             self.server.meets(ObstacleKind::Server, why.as_str());
-            self.shared.lock().trouble = Some(why.clone());
+            lock(&self.shared.state).trouble = Some(why.clone());
             let wait_ms = attempts.failed(after_ms, self.chance.random());
             let failures = attempts.failures;
             let Some(wait_ms) = wait_ms else {
@@ -245,11 +242,11 @@ impl<C: Carrier> Courier<C> {
 
     /// False when the task has left meanwhile.
     fn pause(&self, wait_ms: u64) -> bool {
-        let mut state = self.shared.lock();
+        let mut state = lock(&self.shared.state);
         state.retries += 1;
         let waits = |state: &mut State<C::Parcel>| !state.left;
         let waited = self.shared.filled.wait_timeout_while(state, Duration::from_millis(wait_ms), waits);
-        !waited.unwrap_or_else(PoisonError::into_inner).0.left
+        !unpoisoned(waited).0.left
     }
 }
 
@@ -257,7 +254,7 @@ impl<C: Carrier> Courier<C> {
 impl<C: Carrier> Drop for Courier<C> {
     fn drop(&mut self) {
         let gone = || Error::new(Code::Internal, format!("{}: the thread that delivers has ended", self.name));
-        self.shared.lock().failed.get_or_insert_with(gone);
+        lock(&self.shared.state).failed.get_or_insert_with(gone);
         self.shared.delivered.notify_all();
     }
 }

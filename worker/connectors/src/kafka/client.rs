@@ -5,6 +5,7 @@
 
 use crate::error::{Code, Error, Result};
 use crate::secrets::Secrets;
+use crate::sync::lock;
 use ef_proto::connector::KafkaClient;
 use ef_proto::connector::kafka::{For, parse_jaas};
 use rdkafka::client::ClientContext;
@@ -12,8 +13,8 @@ use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::consumer::ConsumerContext;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::topic_partition_list::TopicPartitionList;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 /// How long a call waits for a broker, unless `properties.default.api.timeout.ms` or `.request.timeout.ms` is set.
 pub const API_TIMEOUT_MS: u64 = 30_000;
@@ -166,7 +167,7 @@ impl Context {
     }
 
     pub fn last(&self) -> Option<Report> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.last).clone()
     }
 
     /// Errors of connections and requests so far.
@@ -182,7 +183,7 @@ impl Context {
     /// Logs a warning, unless there were too many in this minute.
     pub fn warn(&self, what: &str) {
         let now = self.now_ms.load(Ordering::Relaxed);
-        let Some(left_out) = self.log.lock().unwrap_or_else(PoisonError::into_inner).take(now) else { return };
+        let Some(left_out) = lock(&self.log).take(now) else { return };
         match left_out {
             0 => tracing::warn!("{}: {what}", self.name),
             left_out => tracing::warn!("{}: {what} ({left_out} lines like this were left out)", self.name),
@@ -198,7 +199,7 @@ impl Context {
     pub fn trouble(&self, code: RDKafkaErrorCode, reason: &str) {
         self.errors.fetch_add(1, Ordering::Relaxed);
         let report = Report { code, reason: reason.to_owned() };
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.last);
         // "All brokers are down" follows after the actual reason.
         if code != RDKafkaErrorCode::AllBrokersDown || last.is_none() {
             *last = Some(report);

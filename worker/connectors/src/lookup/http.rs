@@ -12,6 +12,7 @@ use crate::net::guard::Guard;
 use crate::net::http::{self, Body};
 use crate::net::request;
 use crate::net::retry::{Attempts, Policy, chance};
+use crate::sync::lock;
 use ef_proto::connector::lookup::{HttpLookup, UrlPiece, url_pieces};
 use ef_proto::plan::LookupJoin;
 use ef_proto::rpc::ObstacleKind;
@@ -21,7 +22,7 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use reqwest::header::{ACCEPT, HeaderMap, HeaderValue};
 use reqwest::{Client, StatusCode, Url};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
@@ -215,7 +216,7 @@ impl Http {
                 if passes {
                     self.shared.server.meets(ObstacleKind::Server, error.message.as_str());
                 }
-                let wait_ms = attempts.failed(after_ms, self.chance());
+                let wait_ms = attempts.failed(after_ms, lock(&self.chance).random());
                 let Some(wait_ms) = wait_ms.filter(|_| passes) else { return Err(given_up(&attempts, error)) };
                 tokio::time::sleep(Duration::from_millis(wait_ms)).await;
             }
@@ -223,10 +224,6 @@ impl Http {
         let waiting = tokio::time::timeout(self.timeout, attempts).await;
         let late = || Error::new(Code::Unavailable, format!("no answer in {} ms", self.timeout.as_millis()));
         waiting.unwrap_or_else(|_| Err(late()))
-    }
-
-    fn chance(&self) -> f64 {
-        self.chance.lock().unwrap_or_else(PoisonError::into_inner).random()
     }
 
     async fn attempt(&self, url: &Url) -> std::result::Result<Raw, Failure> {

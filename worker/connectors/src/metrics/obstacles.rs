@@ -2,11 +2,12 @@
 //! connector's threads report it, even while the task itself is blocked.
 
 use crate::secrets::Hidden;
+use crate::sync::lock;
 use ef_proto::rpc::{Obstacle, ObstacleKind};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// An obstacle that returns within this time counts as having lasted: a server may accept a connection and close it at
 /// once.
@@ -57,23 +58,19 @@ impl Obstacles {
         Obstacles(Arc::new(Shared { clock: Some(clock), hidden, known: Mutex::default() }))
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn now_ms(&self) -> u64 {
         self.0.clock.as_ref().map_or(0, |clock| clock().max(0) as u64)
     }
 
     pub fn reporter(&self) -> Reporter {
-        let mut known = self.known();
+        let mut known = lock(&self.0.known);
         known.next += 1;
         Reporter { obstacles: self.clone(), number: known.next, is_met: AtomicBool::new(false) }
     }
 
     /// The most severe obstacle, and of equally severe ones the oldest.
     pub fn worst(&self) -> Option<Obstacle> {
-        let known = self.known();
+        let known = lock(&self.0.known);
         let there = known.met.values().filter(|met| met.gone_ms.is_none()).map(|met| &met.obstacle);
         there.min_by_key(|obstacle| (obstacle.kind, obstacle.since_ms)).cloned()
     }
@@ -84,7 +81,7 @@ impl Reporter {
     /// only knows the table. A text that differs only in its numbers does not count as a change.
     pub fn meets(&self, kind: ObstacleKind, what: impl Into<String>) {
         let (now_ms, what) = (self.obstacles.now_ms(), tidy(&self.obstacles.0.hidden.hide(&what.into())));
-        let mut known = self.obstacles.known();
+        let mut known = lock(&self.obstacles.0.known);
         self.is_met.store(true, Ordering::Relaxed);
         let same = known.met.get_mut(&self.number).filter(|met| {
             let lasts = met.gone_ms.is_none_or(|gone_ms| now_ms.saturating_sub(gone_ms) < GONE_MS);
@@ -110,7 +107,7 @@ impl Reporter {
             return;
         }
         let now_ms = self.obstacles.now_ms();
-        if let Some(met) = self.obstacles.known().met.get_mut(&self.number) {
+        if let Some(met) = lock(&self.obstacles.0.known).met.get_mut(&self.number) {
             met.gone_ms = Some(now_ms);
         }
     }
@@ -118,7 +115,7 @@ impl Reporter {
 
 impl Drop for Reporter {
     fn drop(&mut self) {
-        self.obstacles.known().met.remove(&self.number);
+        lock(&self.obstacles.0.known).met.remove(&self.number);
     }
 }
 

@@ -3,9 +3,10 @@
 //! The clock is read when the thread begins or ends to wait, and a few times for each checkpoint; never for a batch.
 
 use super::OperatorMetrics;
+use crate::sync::lock;
 use ef_proto::counters::{Counter, Counts};
 use std::cell::RefCell;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 thread_local! {
@@ -19,14 +20,14 @@ pub struct Running(Arc<OperatorMetrics>);
 
 /// From now on this thread runs the task that begins with this operator.
 pub fn runs_task(first: Arc<OperatorMetrics>) -> Running {
-    first.time.lock().turn(Some(Counter::Busy), now());
+    lock(&first.time.0).turn(Some(Counter::Busy), now());
     TASK.set(Some(first.clone()));
     Running(first)
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.0.time.lock().turn(None, now());
+        lock(&self.0.time.0).turn(None, now());
         TASK.set(None);
     }
 }
@@ -35,7 +36,7 @@ impl Drop for Running {
 pub fn waits<T>(as_what: Counter, wait: impl FnOnce() -> T) -> T {
     let task = TASK.with_borrow(Clone::clone).filter(|task| task.time.turn_from_busy(as_what));
     let waited = wait();
-    task.inspect(|task| task.time.lock().turn(Some(Counter::Busy), now()));
+    task.inspect(|task| lock(&task.time.0).turn(Some(Counter::Busy), now()));
     waited
 }
 
@@ -69,13 +70,9 @@ struct Checkpoint {
 }
 
 impl TaskClock {
-    fn lock(&self) -> MutexGuard<'_, Times> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// False: the thread waits already.
     fn turn_from_busy(&self, to: Counter) -> bool {
-        let mut times = self.lock();
+        let mut times = lock(&self.0);
         let is_busy = times.doing.is_some_and(|(what, _)| what == Counter::Busy);
         if is_busy {
             times.turn(Some(to), now());
@@ -86,16 +83,16 @@ impl TaskClock {
     /// The checkpoint was triggered on this worker.
     pub fn checkpoint_triggered(&self, epoch: u64) {
         let parts = Counts::from_iter([(Counter::Epoch, epoch)]);
-        self.lock().checkpoint = Some(Checkpoint { epoch, passed: None, at: now(), parts });
+        lock(&self.0).checkpoint = Some(Checkpoint { epoch, passed: None, at: now(), parts });
     }
 
     pub fn checkpoint_passed(&self, epoch: u64, part: Counter) {
-        self.lock().passed(epoch, part, now());
+        lock(&self.0).passed(epoch, part, now());
     }
 
     /// In milliseconds, with what the thread does at this moment.
     pub fn counts(&self) -> Counts {
-        let mut times = self.lock();
+        let mut times = lock(&self.0);
         let doing = times.doing.map(|(what, _)| what);
         times.turn(doing, now());
         let mut counts = times.parts;

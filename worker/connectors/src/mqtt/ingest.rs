@@ -20,13 +20,14 @@ use crate::journal::Directory;
 use crate::metrics::{Obstacles, Reporter};
 use crate::net::backoff;
 use crate::room::Room;
+use crate::sync::lock;
 use ef_proto::connector::MqttSource;
 use ef_proto::rpc::ObstacleKind;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::mpsc::{Receiver, channel};
@@ -211,7 +212,7 @@ struct Connection {
 
 impl Connection {
     fn now_ms(&self) -> i64 {
-        (self.clock.lock().unwrap_or_else(PoisonError::into_inner))()
+        lock(&self.clock)()
     }
 
     async fn run(mut self) {

@@ -9,13 +9,14 @@ use super::reason;
 use crate::error::{Code, Context, Error, Result};
 use crate::metrics::Reporter;
 use crate::net::backoff;
+use crate::sync::{lock, unpoisoned};
 use bytes::{Buf, BytesMut};
 use ef_proto::rpc::ObstacleKind;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -66,10 +67,6 @@ pub struct Outgoing {
 }
 
 impl Outgoing {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Blocks until there is space. The inner error: the broker has accepted nothing within the timeout.
     pub fn push(&self, message: Message, timeout: Duration) -> Result<std::result::Result<(), usize>> {
         let room = |state: &State| {
@@ -105,7 +102,7 @@ impl Outgoing {
         timeout: Duration,
         until: impl Fn(&State) -> bool,
     ) -> Result<std::result::Result<MutexGuard<'_, State>, usize>> {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         loop {
             if let Some(error) = &state.failed {
                 return Err(error.clone());
@@ -122,8 +119,7 @@ impl Outgoing {
             let taken = state.taken;
             let still =
                 |state: &mut State| state.taken == taken && state.failed.is_none() && !state.left && !until(state);
-            let (after, waited) =
-                self.changed.wait_timeout_while(state, timeout, still).unwrap_or_else(PoisonError::into_inner);
+            let (after, waited) = unpoisoned(self.changed.wait_timeout_while(state, timeout, still));
             state = after;
             if waited.timed_out() {
                 return Ok(Err(state.left()));
@@ -133,30 +129,30 @@ impl Outgoing {
 
     /// Returns the connection's permanent error, if there is one.
     pub fn check(&self) -> Result<()> {
-        self.state().failed.clone().map_or(Ok(()), Err)
+        lock(&self.state).failed.clone().map_or(Ok(()), Err)
     }
 
     pub fn trouble(&self) -> Option<String> {
-        self.state().trouble.clone()
+        lock(&self.state).trouble.clone()
     }
 
     /// Ends all blocked calls.
     pub fn leave(&self) {
-        self.state().left = true;
+        lock(&self.state).left = true;
         self.changed.notify_all();
     }
 
     pub fn stop(&self) {
-        self.state().stopped = true;
+        lock(&self.state).stopped = true;
         self.wake.notify_one();
     }
 
     fn is_stopped(&self) -> bool {
-        self.state().stopped
+        lock(&self.state).stopped
     }
 
     fn fail(&self, error: Error) {
-        self.state().failed.get_or_insert(error);
+        lock(&self.state).failed.get_or_insert(error);
         self.changed.notify_all();
     }
 }
@@ -170,7 +166,7 @@ pub fn start(
     server: Reporter,
 ) -> Result<(Arc<Outgoing>, JoinHandle<()>)> {
     let outgoing = Arc::new(Outgoing::default());
-    outgoing.state().trouble = Some("no answer".into());
+    lock(&outgoing.state).trouble = Some("no answer".into());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.internal(|| "mqtt runtime".into())?;
     let publisher = Publisher {
@@ -250,7 +246,7 @@ impl Publisher {
                 outgoing.fail(Error::invalid(format!("{}: {words}", self.name)));
                 return;
             }
-            outgoing.state().trouble = Some(trouble.words().to_owned());
+            lock(&outgoing.state).trouble = Some(trouble.words().to_owned());
             self.server.meets(ObstacleKind::Server, self.dialler.tell(attempt, &trouble));
             failures = failures.saturating_add(1);
             let wait_ms = backoff::wait_ms(failures, chance.random());
@@ -292,7 +288,7 @@ impl Publisher {
             return Some(Trouble::Lasting("the broker retains no messages, 'sink.retain' is 'true'".into()));
         }
         self.welcome = true;
-        self.outgoing.state().trouble = None;
+        lock(&self.outgoing.state).trouble = None;
         self.server.clear();
         self.outgoing.changed.notify_all();
         self.packet_max = ack.max_packet.map_or(usize::MAX, |max| max as usize);
@@ -364,7 +360,7 @@ impl Publisher {
     fn take(&mut self, out: &mut Vec<u8>) {
         loop {
             let messages = {
-                let mut state = self.outgoing.state();
+                let mut state = lock(&self.outgoing.state);
                 state.queued_bytes = 0;
                 let messages = std::mem::take(&mut state.queue);
                 state.outbox.0 += messages.len();
@@ -384,7 +380,7 @@ impl Publisher {
 
     /// Updates the numbers that blocked calls of the task wait for.
     fn tell(&self) {
-        let mut state = self.outgoing.state();
+        let mut state = lock(&self.outgoing.state);
         let now = (self.outbox.len(), self.outbox.bytes());
         if now != state.outbox {
             state.taken += 1;
@@ -495,7 +491,7 @@ impl Publisher {
             self.again_at = Some(Instant::now() + Duration::from_millis(wait_ms));
             tracing::warn!("{}: {what}; it is published again in {wait_ms} ms", self.name);
             self.server.meets(ObstacleKind::Server, format!("MQTT: {what}"));
-            self.outgoing.state().trouble = Some(what);
+            lock(&self.outgoing.state).trouble = Some(what);
         }
         Event::Declined { pkid }
     }

@@ -5,9 +5,10 @@
 //! is full.
 
 use crate::error::Error;
+use crate::sync::lock;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -89,18 +90,14 @@ pub enum Taken {
 impl Shared {
     pub fn new(durable: u64) -> Arc<Shared> {
         let shared = Shared::default();
-        shared.state().durable = durable;
+        lock(&shared.state).durable = durable;
         Arc::new(shared)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records below `end` are durable. `drops`: chunks that do not fit into memory are dropped, because they are on
     /// disk.
     pub fn publish(&self, chunk: Held, drops: bool) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.durable = chunk.end;
         state.ring_bytes += chunk.bytes.capacity();
         state.ring.push_back(chunk);
@@ -111,13 +108,13 @@ impl Shared {
     }
 
     pub fn ring_is_full(&self) -> bool {
-        self.state().ring_bytes >= RING_BYTES
+        lock(&self.state).ring_bytes >= RING_BYTES
     }
 
     /// The chunk with this record.
     pub fn take(&self, next: u64) -> Result<Taken, Error> {
         self.read.store(next, Ordering::Release);
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         if next >= state.durable {
             return match &state.failed {
                 Some(error) => Err(error.clone()),
@@ -141,7 +138,7 @@ impl Shared {
 
     /// Fails the task after it has read all durable records.
     pub fn fail(&self, error: Error) {
-        self.state().failed.get_or_insert(error);
+        lock(&self.state).failed.get_or_insert(error);
     }
 
     pub fn read(&self) -> u64 {
@@ -154,7 +151,7 @@ impl Shared {
 
     pub fn raise_floor(&self, floor: u64) {
         self.floor.fetch_max(floor, Ordering::AcqRel);
-        let _state = self.state();
+        let _state = lock(&self.state);
         self.room.notify_all();
     }
 
@@ -183,7 +180,7 @@ impl Shared {
 
     /// The first record that is not durable.
     pub fn end(&self) -> u64 {
-        self.state().durable
+        lock(&self.state).durable
     }
 
     pub fn pause(&self) {
@@ -214,7 +211,7 @@ impl Shared {
 
     /// Blocks until the floor is above `floor`, the slot is stopped, or a short time has passed.
     pub fn wait_for_room(&self, floor: u64) {
-        let state = self.state();
+        let state = lock(&self.state);
         if self.floor() <= floor && !self.is_stopped() {
             let _ = self.room.wait_timeout(state, Duration::from_millis(200));
         }
@@ -225,7 +222,7 @@ impl Shared {
         self.forgotten.store(forget, Ordering::Release);
         self.stopped.store(true, Ordering::Release);
         self.wake.notify_one();
-        let _state = self.state();
+        let _state = lock(&self.state);
         self.room.notify_all();
     }
 

@@ -21,6 +21,7 @@ use crate::format::{DecodeError, Decoder, Nulled};
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use crate::journal::Head;
 use crate::metrics::OperatorMetrics;
+use crate::sync::lock;
 use crate::{Clock, Place, Polled, Source, SourceBatch};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int8Type, Int16Type, Int32Type, Int64Type};
@@ -32,7 +33,7 @@ use ef_proto::ids::Epoch;
 use ef_proto::plan;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// Longest wait that `poll` returns.
 const WAIT_MS: u64 = 5;
@@ -430,7 +431,7 @@ impl Source for MqttSource {
             return !std::mem::replace(&mut self.asked, true);
         }
         let owed = self.slots.iter().map(Slot::owed).max().unwrap_or_default();
-        let now_ms = (self.clock.lock().unwrap_or_else(PoisonError::into_inner))();
+        let now_ms = lock(&self.clock)();
         owed > 0 && self.pressure.wants(owed, now_ms)
     }
 

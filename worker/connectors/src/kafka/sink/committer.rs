@@ -10,10 +10,11 @@ use super::spool::Segment;
 use super::transaction::Transactions;
 use crate::Published;
 use crate::error::{Code, Error, Result};
+use crate::sync::{lock, unpoisoned};
 use ef_proto::ids::Epoch;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// A slot of this subtask.
@@ -102,10 +103,7 @@ impl Committer {
         let of_thread = shared.clone();
         let thread = std::thread::Builder::new().name(format!("commit {name}"));
         let run = move || {
-            let mut targets: Vec<Transactions> = {
-                let state = of_thread.lock();
-                state.slots.iter().map(&mut connect).collect()
-            };
+            let mut targets: Vec<Transactions> = lock(&of_thread.state).slots.iter().map(&mut connect).collect();
             of_thread.run(&mut targets);
         };
         // The thread ends soon after it is told to stop. The task does not join it, because it may be waiting for a
@@ -115,7 +113,7 @@ impl Committer {
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
-        self.shared.lock()
+        lock(&self.shared.state)
     }
 
     /// Rows were added, or permitted.
@@ -125,7 +123,7 @@ impl Committer {
 
     /// Blocks until `done`. Err: the task was cancelled, or the committer has failed for good.
     pub fn wait(&self, left: &AtomicBool, done: impl Fn(&State) -> bool) -> Result<()> {
-        let mut state = self.shared.lock();
+        let mut state = lock(&self.shared.state);
         loop {
             if let Some(error) = &state.failed {
                 return Err(error.clone());
@@ -136,8 +134,7 @@ impl Committer {
             if left.load(Ordering::Relaxed) {
                 return Err(Error::new(Code::Unavailable, "the task was told to leave while it waited for Kafka"));
             }
-            let waited = self.shared.changed.wait_timeout(state, Duration::from_millis(20));
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            state = unpoisoned(self.shared.changed.wait_timeout(state, Duration::from_millis(20))).0;
         }
     }
 }
@@ -160,10 +157,6 @@ struct Job {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn run(&self, targets: &mut [Transactions]) {
         #[expect(clippy::disallowed_methods, reason = "the loop's own time, for backing off and refreshing only")]
         let started = Instant::now();
@@ -172,7 +165,7 @@ impl Shared {
             let started_ms = now_ms();
             let done = execute(&mut targets[job.at], &job, &now_ms, &self.stop);
             let took_ms = now_ms() - started_ms;
-            let mut state = self.lock();
+            let mut state = lock(&self.state);
             let permitted = state.permitted;
             let slot = &mut state.slots[job.at];
             let event = match done {
@@ -243,7 +236,7 @@ impl Shared {
 
     /// Waits for the next job; None: the sink was dropped.
     fn next(&self, now_ms: &impl Fn() -> u64) -> Option<Job> {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         loop {
             if self.stop.load(Ordering::Relaxed) {
                 return None;
@@ -264,8 +257,7 @@ impl Shared {
             }
             let wakes = state.slots.iter().filter(live).filter_map(|slot| slot.rules.wakes_at_ms(permitted)).min();
             let wait = wakes.map_or(60_000, |at| at.saturating_sub(now)).clamp(1, 60_000);
-            let waited = self.changed.wait_timeout(state, Duration::from_millis(wait));
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            state = unpoisoned(self.changed.wait_timeout(state, Duration::from_millis(wait))).0;
         }
     }
 }

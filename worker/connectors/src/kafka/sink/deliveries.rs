@@ -5,13 +5,14 @@ use super::super::client::{self, Context};
 use super::refusal::Refusal;
 use crate::error::Error;
 use crate::metrics::Reporter;
+use crate::sync::lock;
 use ef_proto::rpc::ObstacleKind;
 use rdkafka::client::ClientContext;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::{DeliveryResult, Message};
 use rdkafka::producer::ProducerContext;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// The group that holds the marker of a transactional id.
 pub fn marker_group(id: &str) -> String {
@@ -182,16 +183,16 @@ impl Deliveries {
     }
 
     pub fn failure(&self) -> Option<KafkaError> {
-        self.failed.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.failed).clone()
     }
 
     /// Errors so far stay counted, but no longer fail a call.
     pub fn forgive(&self) {
-        *self.failed.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *lock(&self.failed) = None;
     }
 
     pub fn take_acknowledged(&self) -> Vec<usize> {
-        std::mem::take(&mut *self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *lock(&self.acknowledged))
     }
 
     pub fn explain(&self, whose: &Whose, error: &KafkaError) -> Error {
@@ -223,7 +224,7 @@ impl ProducerContext for Deliveries {
                 self.delivered.fetch_add(1, Ordering::Relaxed);
                 self.answered();
                 if number > 0 {
-                    self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner).push(number);
+                    lock(&self.acknowledged).push(number);
                 }
             }
             Err((error, message)) => {
@@ -232,8 +233,7 @@ impl ProducerContext for Deliveries {
                     let bytes = message.key().map_or(0, <[u8]>::len) + message.payload().map_or(0, <[u8]>::len);
                     self.too_large.fetch_max(bytes, Ordering::Relaxed);
                 }
-                let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
-                failed.get_or_insert_with(|| error.clone());
+                lock(&self.failed).get_or_insert_with(|| error.clone());
             }
         }
     }
