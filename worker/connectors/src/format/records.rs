@@ -42,13 +42,19 @@ impl Problem {
     pub fn at_index(self: Box<Self>, index: usize) -> Box<Self> {
         self.within(&format!("[{index}]"))
     }
+
+    /// The error of the row `payload`, which begins at this offset and line.
+    pub fn of_row(self, offset: usize, line: u64, payload: &[u8]) -> DecodeError {
+        let column = (!self.field.is_empty()).then_some(self.field);
+        DecodeError { fatal: self.fatal, ..DecodeError::new(offset, line, column, self.reason, payload) }
+    }
 }
 
 /// Number of fields that are NULL because they could not be read, and the first of them.
 #[derive(Default)]
 pub(crate) struct NulledFields {
     pub fields: u64,
-    pub first: Option<(Option<String>, String)>,
+    pub first: Option<Box<Problem>>,
 }
 
 pub(crate) trait Record: Send {
@@ -107,11 +113,6 @@ impl<R: Record> Records<R> {
     }
 }
 
-fn error(offset: usize, line: u64, problem: Problem, payload: &[u8]) -> DecodeError {
-    let column = (!problem.field.is_empty()).then_some(problem.field);
-    DecodeError { fatal: problem.fatal, ..DecodeError::new(offset, line, column, problem.reason, payload) }
-}
-
 impl<R: Record> Decoder for Records<R> {
     fn decode(&mut self, input: &[u8], last: bool) -> Decoded {
         let (mut at, mut lines) = (0, 0);
@@ -121,8 +122,7 @@ impl<R: Record> Decoder for Records<R> {
                 break Stop::Input;
             }
             if let Err(reason) = R::LINES {
-                let error = error(0, 0, *problem(reason), b"");
-                break Stop::Bad(DecodeError { fatal: true, ..error });
+                break Stop::Bad(DecodeError { fatal: true, ..problem(reason).of_row(0, 0, b"") });
             }
             if self.rows >= BATCH_ROWS || self.bytes + at >= BATCH_BYTES {
                 break Stop::Full;
@@ -139,11 +139,11 @@ impl<R: Record> Decoder for Records<R> {
             lines += (rest[end - 1] == b'\n') as u64;
             let mut fields = NulledFields::default();
             if let Err(problem) = self.append(payload, &mut fields) {
-                break Stop::Bad(error(start, line, *problem, payload));
+                break Stop::Bad(problem.of_row(start, line, payload));
             }
             nulled.fields += fields.fields;
-            if let (None, Some((column, reason))) = (&nulled.first, fields.first) {
-                nulled.first = Some(DecodeError::new(start, line, column, reason, payload));
+            if nulled.first.is_none() {
+                nulled.first = fields.first.map(|problem| problem.of_row(start, line, payload));
             }
         };
         self.bytes += at;
@@ -153,10 +153,10 @@ impl<R: Record> Decoder for Records<R> {
     fn decode_record(&mut self, payload: &[u8], nulled: &mut Nulled) -> std::result::Result<usize, Box<DecodeError>> {
         let mut fields = NulledFields::default();
         let appended = self.append(payload, &mut fields);
-        let appended = appended.map_err(|problem| Box::new(error(0, 0, *problem, payload)))?;
+        let appended = appended.map_err(|problem| Box::new(problem.of_row(0, 0, payload)))?;
         self.bytes += payload.len();
         if fields.fields > 0 {
-            let first = fields.first.map(|(column, reason)| DecodeError::new(0, 0, column, reason, payload));
+            let first = fields.first.map(|problem| problem.of_row(0, 0, payload));
             nulled.add(Nulled { fields: fields.fields, first });
         }
         Ok(appended)

@@ -4,6 +4,7 @@
 use super::view::{Values, View};
 use crate::error::{Error, Result};
 use crate::format::protobuf::{compile, wire};
+use crate::format::records::{Problem, problem};
 use crate::time::civil;
 use arrow_array::RecordBatch;
 use ef_proto::connector::Protobuf;
@@ -29,9 +30,9 @@ impl super::Encoder for Encoder {
         let views: Vec<View> = columns.map(|(column, field)| View::new(column, &field.ty)).collect::<Result<_>>()?;
         let writer = Writer { null_string: &self.null_string };
         for row in 0..batch.num_rows() {
-            let written = writer.message(&self.message, &views, row, out);
-            written
-                .map_err(|Fault { field, reason }| Error::invalid(format!("protobuf: column \"{field}\": {reason}")))?;
+            writer.message(&self.message, &views, row, out).map_err(|problem| {
+                Error::invalid(format!("protobuf: column \"{}\": {}", problem.field, problem.reason))
+            })?;
             end(out);
         }
         Ok(())
@@ -42,16 +43,7 @@ impl super::Encoder for Encoder {
     }
 }
 
-struct Fault {
-    field: String,
-    reason: String,
-}
-
-type Written = std::result::Result<(), Fault>;
-
-fn fault(reason: String) -> Fault {
-    Fault { field: String::new(), reason }
-}
+type Written = std::result::Result<(), Box<Problem>>;
 
 struct Writer<'a> {
     null_string: &'a str,
@@ -63,10 +55,7 @@ impl Writer<'_> {
             if view.is_null(row) {
                 continue;
             }
-            self.field(field, view, row, out).map_err(|Fault { field: below, reason }| {
-                let dot = if below.is_empty() { "" } else { "." };
-                Fault { field: format!("{}{dot}{below}", field.name), reason }
-            })?;
+            self.field(field, view, row, out).map_err(|problem| problem.within(&field.name))?;
         }
         Ok(())
     }
@@ -171,8 +160,8 @@ impl Writer<'_> {
     }
 }
 
-fn mismatch() -> Fault {
-    fault("a column of another type arrived at the encoder".into())
+fn mismatch() -> Box<Problem> {
+    problem("a column of another type arrived at the encoder".into())
 }
 
 fn whole(values: &Values, row: usize) -> Option<i64> {
@@ -186,7 +175,7 @@ fn whole(values: &Values, row: usize) -> Option<i64> {
 }
 
 fn integer(kind: &Kind, value: i64, out: &mut Vec<u8>) -> Written {
-    let refused = |name: &str| fault(format!("{value} does not fit {name}"));
+    let refused = |name: &str| problem(format!("{value} does not fit {name}"));
     let small = |name| i32::try_from(value).map_err(|_| refused(name));
     let unsigned = |name| u32::try_from(value).map_err(|_| refused(name));
     let positive = |name| u64::try_from(value).map_err(|_| refused(name));
@@ -208,12 +197,12 @@ fn integer(kind: &Kind, value: i64, out: &mut Vec<u8>) -> Written {
 }
 
 /// The number of an enum's name, or of a text that is a number.
-fn number_of(values: &[(i32, String)], text: &str) -> std::result::Result<i32, Fault> {
+fn number_of(values: &[(i32, String)], text: &str) -> std::result::Result<i32, Box<Problem>> {
     let named = values.iter().find(|(_, name)| name == text).map(|(number, _)| *number);
     named.or_else(|| text.parse().ok()).ok_or_else(|| {
         let names: Vec<&str> = values.iter().map(|(_, name)| name.as_str()).take(20).collect();
         let shown: String = text.chars().take(40).collect();
-        fault(format!("found '{shown}', expected {}", names.join(", ")))
+        problem(format!("found '{shown}', expected {}", names.join(", ")))
     })
 }
 

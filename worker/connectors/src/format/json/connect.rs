@@ -4,7 +4,8 @@
 use super::super::column::{Column, Values};
 use super::super::scalar;
 use super::super::spelling::{Logical, Spelling};
-use super::cursor::{Cursor, Parse};
+use super::cursor::Cursor;
+use crate::format::records::Parse;
 use serde_json::Value;
 
 /// Largest number of bytes of a decimal's integer: more than databases support.

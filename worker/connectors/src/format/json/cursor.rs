@@ -1,43 +1,12 @@
 //! Scans JSON text: white space, digits, strings, values to be skipped. It is strict. In files a line end is not white
 //! space, so that a broken row ends with its line; in messages it is.
 
+use crate::format::records::{Parse, Problem, problem};
 use ef_proto::connector::NonFinite;
 use std::fmt::Write;
 
-pub(crate) type Parse<T> = Result<T, Box<Fault>>;
-
 /// Largest depth of arrays and objects.
 pub(super) const DEPTH_MAX: u32 = 64;
-
-/// Why a row cannot be decoded. The callers add the path of the column.
-#[derive(Debug)]
-pub(crate) struct Fault {
-    reason: String,
-    path: String,
-}
-
-impl Fault {
-    pub fn within(mut self: Box<Self>, name: &str) -> Box<Self> {
-        let dot = if self.path.is_empty() || self.path.starts_with('[') { "" } else { "." };
-        self.path = format!("{name}{dot}{}", self.path);
-        self
-    }
-
-    pub fn at_index(mut self: Box<Self>, index: usize) -> Box<Self> {
-        let dot = if self.path.is_empty() || self.path.starts_with('[') { "" } else { "." };
-        self.path = format!("[{index}]{dot}{}", self.path);
-        self
-    }
-
-    pub fn into_parts(self) -> (Option<String>, String) {
-        ((!self.path.is_empty()).then_some(self.path), self.reason)
-    }
-}
-
-#[cold]
-pub(super) fn fault(reason: impl Into<String>) -> Box<Fault> {
-    Box::new(Fault { reason: reason.into(), path: String::new() })
-}
 
 /// A short number: `mantissa` / 10^`decimals`.
 pub(crate) struct Short {
@@ -72,7 +41,7 @@ pub(crate) struct Cursor<'a> {
     pub non_finite: Option<NonFinite>,
     /// Number of values that became NULL, and the first of them.
     pub nulled: u64,
-    pub first_nulled: Option<Box<Fault>>,
+    pub first_nulled: Option<Box<Problem>>,
 }
 
 #[inline(always)]
@@ -161,7 +130,7 @@ impl<'a> Cursor<'a> {
     /// The error for an unexpected text at the cursor.
     #[cold]
     #[inline(never)]
-    pub fn unexpected(&self, expected: &str) -> Box<Fault> {
+    pub fn unexpected(&self, expected: &str) -> Box<Problem> {
         let mut reason = format!("expected {expected}, found ");
         let rest = self.input.get(self.at..).unwrap_or_default();
         match rest.first() {
@@ -188,7 +157,7 @@ impl<'a> Cursor<'a> {
                 }
             }
         }
-        fault(reason)
+        problem(reason)
     }
 
     /// Reads a number of at most 18 digits without an exponent. None for anything else, and the cursor stays.
@@ -237,7 +206,7 @@ impl<'a> Cursor<'a> {
             return Err(self.unexpected("a number"));
         }
         if count > 1 && self.input[whole] == b'0' {
-            return Err(fault(format!(
+            return Err(problem(format!(
                 "a number may not begin with 0: {}",
                 String::from_utf8_lossy(&self.input[start..at.min(start + 40)])
             )));
@@ -245,7 +214,7 @@ impl<'a> Cursor<'a> {
         if self.input.get(at) == Some(&b'.') {
             at += 1;
             if run(&mut at) == 0 {
-                return Err(fault("a number needs a digit after its point"));
+                return Err(problem("a number needs a digit after its point"));
             }
         }
         if matches!(self.input.get(at), Some(b'e' | b'E')) {
@@ -254,7 +223,7 @@ impl<'a> Cursor<'a> {
                 at += 1;
             }
             if run(&mut at) == 0 {
-                return Err(fault("a number needs a digit in its exponent"));
+                return Err(problem("a number needs a digit in its exponent"));
             }
         }
         self.at = at;
@@ -347,14 +316,14 @@ impl<'a> Cursor<'a> {
                             _ => 0,
                         };
                         if !(0xdc00..=0xdfff).contains(&second) {
-                            return Err(fault(format!("half of a surrogate pair: \\u{first:04x}")));
+                            return Err(problem(format!("half of a surrogate pair: \\u{first:04x}")));
                         }
                         (0x10000 + ((first - 0xd800) << 10) + (second - 0xdc00), at + 11)
                     }
                     _ => (first, at + 5),
                 };
                 let Some(char) = char::from_u32(code) else {
-                    return Err(fault(format!("half of a surrogate pair: \\u{first:04x}")));
+                    return Err(problem(format!("half of a surrogate pair: \\u{first:04x}")));
                 };
                 out.extend_from_slice(char.encode_utf8(&mut [0; 4]).as_bytes());
                 return Ok(end);
@@ -366,7 +335,7 @@ impl<'a> Cursor<'a> {
             Some(b'r') => b'\r',
             Some(b't') => b'\t',
             Some(&byte) if byte >= 0x20 => {
-                return Err(fault(format!("unknown escape \\{} in a string", byte.escape_ascii())));
+                return Err(problem(format!("unknown escape \\{} in a string", byte.escape_ascii())));
             }
             other => return Err(broken_string(other)),
         };
@@ -378,7 +347,7 @@ impl<'a> Cursor<'a> {
         let digits = self.input.get(at..at + 4).filter(|digits| digits.iter().all(u8::is_ascii_hexdigit));
         let text = digits.and_then(|digits| std::str::from_utf8(digits).ok());
         text.and_then(|text| u32::from_str_radix(text, 16).ok())
-            .ok_or_else(|| fault("\\u in a string needs four hexadecimal digits"))
+            .ok_or_else(|| problem("\\u in a string needs four hexadecimal digits"))
     }
 
     /// Reads the given word: `null`, `true` or `false`. False: there is something else.
@@ -486,7 +455,7 @@ impl<'a> Cursor<'a> {
     #[inline(always)]
     pub fn open(&mut self, depth: u32) -> Parse<()> {
         if depth > DEPTH_MAX {
-            return Err(fault(format!("nested deeper than {DEPTH_MAX} levels")));
+            return Err(problem(format!("nested deeper than {DEPTH_MAX} levels")));
         }
         self.at += 1;
         self.space();
@@ -522,10 +491,10 @@ impl<'a> Cursor<'a> {
 
 #[cold]
 #[inline(never)]
-fn broken_string(byte: Option<&u8>) -> Box<Fault> {
+fn broken_string(byte: Option<&u8>) -> Box<Problem> {
     match byte {
-        None | Some(b'\n') => fault("a string is not closed before the end of the line"),
-        Some(byte) => fault(format!("a control character in a string must be escaped: \\u{byte:04x}")),
+        None | Some(b'\n') => problem("a string is not closed before the end of the line"),
+        Some(byte) => problem(format!("a control character in a string must be escaped: \\u{byte:04x}")),
     }
 }
 
@@ -534,6 +503,6 @@ fn broken_string(byte: Option<&u8>) -> Box<Fault> {
 fn utf8(bytes: &[u8]) -> Parse<()> {
     match std::str::from_utf8(bytes) {
         Ok(_) => Ok(()),
-        Err(_) => Err(fault("a string is not UTF-8")),
+        Err(_) => Err(problem("a string is not UTF-8")),
     }
 }

@@ -8,7 +8,7 @@
 use super::super::column::{Column, Values};
 use super::super::records::{NulledFields, Parse, Problem, Record, Records, problem};
 use super::super::spelling::Spelling;
-use super::cursor::{self, Cursor};
+use super::cursor::Cursor;
 use super::{Keys, connect, value};
 use crate::error::{Error, Result};
 use ef_proto::connector::{DebeziumJson, OnError};
@@ -59,7 +59,7 @@ struct Change {
     schema: Range<usize>,
 }
 
-fn change(input: &[u8], at: usize) -> cursor::Parse<(Change, usize)> {
+fn change(input: &[u8], at: usize) -> Parse<(Change, usize)> {
     let mut cursor = Cursor { at, ..Cursor::new(input) };
     let mut change = Change::default();
     if cursor.peek() != b'{' {
@@ -92,12 +92,6 @@ fn change(input: &[u8], at: usize) -> cursor::Parse<(Change, usize)> {
     Ok((change, cursor.at))
 }
 
-#[expect(clippy::boxed_local, reason = "as the cursor gives it")]
-fn told(fault: Box<cursor::Fault>) -> Box<Problem> {
-    let (field, reason) = fault.into_parts();
-    Box::new(Problem { field: field.unwrap_or_default(), reason, fatal: false })
-}
-
 impl Record for Debezium {
     const LINES: std::result::Result<(), &'static str> = Ok(());
 
@@ -128,11 +122,11 @@ impl Debezium {
         if start.at == input.len() {
             return Ok(0);
         }
-        let (mut found, end) = change(input, start.at).map_err(told)?;
+        let (mut found, end) = change(input, start.at)?;
         let mut behind = Cursor { at: end, ..Cursor::new(input) };
         behind.space();
         if behind.at != input.len() {
-            return Err(told(behind.unexpected("one JSON object")));
+            return Err(behind.unexpected("one JSON object"));
         }
         if self.schema_include {
             match found.payload {
@@ -145,7 +139,7 @@ impl Debezium {
                 Some(payload) if payload.is_empty() => return Ok(0),
                 Some(payload) => {
                     self.learn(&input[found.schema], columns);
-                    found = change(input, payload.start).map_err(|fault| told(fault.within("payload")))?.0;
+                    found = change(input, payload.start).map_err(|problem| problem.within("payload"))?.0;
                 }
             }
         }
@@ -215,11 +209,11 @@ impl Debezium {
         let Some((op, columns)) = columns.split_last_mut() else { return Err(problem("no columns")) };
         let mut cursor = Cursor { at: at.start, lenient: self.lenient, ..Cursor::new(&input[..at.end]) };
         value::object(columns, &mut self.keys, rows, &mut cursor, &mut self.scratch, 3)
-            .map_err(|fault| told(fault.within(name)))?;
+            .map_err(|problem| problem.within(name))?;
         if cursor.nulled > 0 {
             nulled.fields += cursor.nulled;
-            let fault = cursor.first_nulled.take().filter(|_| nulled.first.is_none());
-            nulled.first = fault.map(|fault| fault.within(name).into_parts()).or(nulled.first.take());
+            let problem = cursor.first_nulled.take().filter(|_| nulled.first.is_none());
+            nulled.first = problem.map(|problem| problem.within(name)).or(nulled.first.take());
         }
         let Values::Int8(kinds) = &mut op.values else { return Err(problem("the kind of a row is no TINYINT")) };
         kinds.push(kind as i8);

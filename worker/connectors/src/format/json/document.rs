@@ -142,14 +142,12 @@ impl JsonDecoder {
                 self.table.cut(rows);
                 break Stop::Input;
             }
-            let Err(fault) = read else {
+            let Err(problem) = read else {
                 done = cursor.at;
                 if cursor.nulled > 0 {
                     nulled.fields += cursor.nulled;
-                    let fault = cursor.first_nulled.take().filter(|_| nulled.first.is_none());
-                    if let Some((column, reason)) = fault.map(|fault| fault.into_parts()) {
-                        let row = &input[start..done];
-                        nulled.first = Some(DecodeError::new(start, line_ends(&input[..start]), column, reason, row));
+                    if let Some(problem) = cursor.first_nulled.take().filter(|_| nulled.first.is_none()) {
+                        nulled.first = Some(problem.of_row(start, line_ends(&input[..start]), &input[start..done]));
                     }
                 }
                 continue;
@@ -163,9 +161,7 @@ impl JsonDecoder {
             let rest_of_line =
                 || memchr::memchr(b'\n', &input[start..]).map_or(input.len(), |length| start + length + 1);
             done = end.unwrap_or_else(rest_of_line);
-            let (column, reason) = fault.into_parts();
-            let line = line_ends(&input[..start]);
-            break Stop::Bad(DecodeError::new(start, line, column, reason, &input[start..done]));
+            break Stop::Bad(problem.of_row(start, line_ends(&input[..start]), &input[start..done]));
         };
         self.bytes += done;
         Decoded { consumed: done, lines: line_ends(&input[..done]), stop, nulled }

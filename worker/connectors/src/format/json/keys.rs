@@ -1,7 +1,8 @@
 //! Finds the column of a key. Keys are expected in the order of the last object; new ones are looked up and
 //! remembered.
 
-use super::cursor::{Cursor, Parse};
+use super::cursor::Cursor;
+use crate::format::records::Parse;
 use std::collections::HashMap;
 
 /// Largest number of remembered keys without a column. They are remembered to be skipped quickly.

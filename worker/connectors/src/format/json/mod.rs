@@ -27,12 +27,13 @@ pub(crate) use keys::Keys;
 
 use super::column::{Column, take_batch};
 use super::decode::{self, DecodeError, Decoded, Decoder, Head, Nulled, Stop};
+use super::records::Parse;
 use super::spelling::Spelling;
 use crate::error::Result;
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
-use cursor::{Cursor, Fault};
+use cursor::Cursor;
 use ef_proto::connector::{Json, NonFinite, OnError};
 use ef_proto::schema::Schema;
 use records::Place;
@@ -83,7 +84,7 @@ impl JsonDecoder {
 
     /// Reads a line with one object or none.
     #[inline]
-    fn line(&mut self, cursor: &mut Cursor) -> std::result::Result<(), Box<Fault>> {
+    fn line(&mut self, cursor: &mut Cursor) -> Parse<()> {
         cursor.space();
         if cursor.peek() == b'{' && matches!(self.rows, Rows::Root) {
             self.table.object(cursor, 1)?;
@@ -100,7 +101,7 @@ impl JsonDecoder {
 
     /// Reads several values, with or without commas between them.
     #[inline(never)]
-    fn rest_of_line(&mut self, cursor: &mut Cursor) -> std::result::Result<(), Box<Fault>> {
+    fn rest_of_line(&mut self, cursor: &mut Cursor) -> Parse<()> {
         loop {
             cursor.space();
             match cursor.peek() {
@@ -115,7 +116,7 @@ impl JsonDecoder {
     }
 
     #[inline]
-    fn message(&mut self, cursor: &mut Cursor) -> std::result::Result<(), Box<Fault>> {
+    fn message(&mut self, cursor: &mut Cursor) -> Parse<()> {
         cursor.space();
         if cursor.peek() == b'{' && matches!(self.rows, Rows::Root) {
             self.table.object(cursor, 1)?;
@@ -131,7 +132,7 @@ impl JsonDecoder {
 
     /// Reads further values, each on its own lines. `end`: the end of the value before.
     #[inline(never)]
-    fn rest_of_message(&mut self, cursor: &mut Cursor, mut end: usize) -> std::result::Result<(), Box<Fault>> {
+    fn rest_of_message(&mut self, cursor: &mut Cursor, mut end: usize) -> Parse<()> {
         loop {
             cursor.space();
             if cursor.at == cursor.input.len() {
@@ -191,21 +192,18 @@ impl Decoder for JsonDecoder {
             }
             let rows = self.table.rows;
             cursor.nulled = 0;
-            if let Err(fault) = self.line(&mut cursor) {
+            if let Err(problem) = self.line(&mut cursor) {
                 self.table.cut(rows);
                 let after = memchr::memchr(b'\n', &input[start..end]).map_or(end, |at| start + at + 1);
                 cursor.at = after;
-                let (column, reason) = fault.into_parts();
-                let error = DecodeError::new(start, lines, column, reason, &input[start..after]);
+                let error = problem.of_row(start, lines, &input[start..after]);
                 lines += 1;
                 break Stop::Bad(error);
             }
             if cursor.nulled > 0 {
                 nulled.fields += cursor.nulled;
-                let fault = cursor.first_nulled.take().filter(|_| nulled.first.is_none());
-                if let Some((column, reason)) = fault.map(|fault| fault.into_parts()) {
-                    nulled.first =
-                        Some(DecodeError::new(start, lines, column, reason, &input[start..cursor.at.min(end)]));
+                if let Some(problem) = cursor.first_nulled.take().filter(|_| nulled.first.is_none()) {
+                    nulled.first = Some(problem.of_row(start, lines, &input[start..cursor.at.min(end)]));
                 }
             }
             lines += 1;
@@ -224,15 +222,14 @@ impl Decoder for JsonDecoder {
     fn decode_record(&mut self, payload: &[u8], nulled: &mut Nulled) -> std::result::Result<usize, Box<DecodeError>> {
         let rows = self.table.rows;
         let mut cursor = Cursor { multiline: true, whole: "message", ..self.cursor(payload) };
-        if let Err(fault) = self.message(&mut cursor) {
+        if let Err(problem) = self.message(&mut cursor) {
             self.table.cut(rows);
-            let (column, reason) = fault.into_parts();
-            return Err(Box::new(DecodeError::new(0, 0, column, reason, payload)));
+            return Err(Box::new(problem.of_row(0, 0, payload)));
         }
         self.bytes += payload.len();
         if cursor.nulled > 0 {
-            let (column, reason) = cursor.first_nulled.map_or_else(Default::default, |fault| fault.into_parts());
-            let first = nulled.first.is_none().then(|| DecodeError::new(0, 0, column, reason, payload));
+            let first =
+                cursor.first_nulled.filter(|_| nulled.first.is_none()).map(|problem| problem.of_row(0, 0, payload));
             nulled.add(Nulled { fields: cursor.nulled, first });
         }
         Ok(self.table.rows - rows)

@@ -4,7 +4,8 @@
 //! table's columns, and the objects of an array in it have some, these are the rows.
 
 use super::Keys;
-use super::cursor::{Cursor, Parse};
+use super::cursor::Cursor;
+use crate::format::records::Parse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What the head of a file reveals about its rows.

@@ -2,9 +2,10 @@
 //! records of a SenML pack. Plain objects use [`Table::object`] directly.
 
 use super::super::column::Column;
-use super::cursor::{Cursor, Parse, fault};
+use super::cursor::Cursor;
 use super::senml::Pack;
 use super::{Keys, value};
+use crate::format::records::{Parse, problem};
 use ef_proto::connector::Json;
 
 /// The columns, with what is needed to fill them.
@@ -84,7 +85,7 @@ fn objects_of(cursor: &mut Cursor, depth: u32, each: &mut dyn FnMut(&mut Cursor,
                     b'[' => objects_of(cursor, depth + 1, each),
                     _ => Err(cursor.unexpected("a JSON object")),
                 }
-                .map_err(|fault| fault.at_index(index))?;
+                .map_err(|problem| problem.at_index(index))?;
                 index += 1;
             }
             Ok(())
@@ -111,13 +112,13 @@ fn behind(keys: &[String], table: &mut Table, outer: &mut Outer, cursor: &mut Cu
     }
     let end = cursor.at;
     let Some(next) = next else {
-        return Err(fault("missing, and 'json.records' looks there for the rows").within(key));
+        return Err(problem("missing, and 'json.records' looks there for the rows").within(key));
     };
     cursor.at = next;
     // null: there are no rows.
     if cursor.peek() != b'n' {
         objects(cursor, depth + 1, |cursor, depth| behind(inner, table, outer, cursor, depth))
-            .map_err(|fault| fault.within(key))?;
+            .map_err(|problem| problem.within(key))?;
     }
     outer.truncate(around);
     cursor.at = end;
@@ -131,7 +132,7 @@ fn row(table: &mut Table, outer: &Outer, cursor: &mut Cursor, depth: u32) -> Par
         for (index, column) in columns.iter_mut().enumerate().filter(|(_, column)| column.len == *rows) {
             if let Some((_, at)) = outer.iter().rev().find(|(of, _)| *of == index) {
                 cursor.at = *at;
-                value::value(column, cursor, scratch, depth).map_err(|fault| fault.within(&column.name))?;
+                value::value(column, cursor, scratch, depth).map_err(|problem| problem.within(&column.name))?;
             }
         }
         cursor.at = end;

@@ -6,8 +6,9 @@
 //! no clock; so are records without a value, which only have base fields.
 
 use super::super::scalar;
-use super::cursor::{Cursor, Parse};
+use super::cursor::Cursor;
 use super::rows::Table;
+use crate::format::records::Parse;
 
 /// Times below this one (2^28 s) are relative to the present.
 const RELATIVE: i128 = (1 << 28) * UNITS;

@@ -4,8 +4,9 @@ use super::super::column::{Column, Values};
 use super::super::scalar;
 use super::super::spelling::Logical;
 use super::connect;
-use super::cursor::{Cursor, Fault, POW10, Parse, fault};
+use super::cursor::{Cursor, POW10};
 use super::keys::Keys;
+use crate::format::records::{Parse, Problem, problem};
 use crate::time::civil;
 use ef_proto::connector::NonFinite;
 use std::collections::HashMap;
@@ -54,7 +55,7 @@ pub(super) fn members(
                     column.truncate(row);
                     filled -= 1;
                 }
-                value(column, cursor, scratch, depth).map_err(|fault| fault.within(&column.name))?;
+                value(column, cursor, scratch, depth).map_err(|problem| problem.within(&column.name))?;
                 filled += 1;
             }
             None => cursor.skip(depth + 1)?,
@@ -70,7 +71,7 @@ pub(super) fn absent(columns: &mut [Column], row: usize) -> Parse<()> {
     for column in columns.iter_mut().filter(|column| column.len == row) {
         if column.needed {
             let why = if column.nullable { "'json.fail-on-missing-field' is set" } else { "the column is NOT NULL" };
-            return Err(fault(format!("missing, and {why}")).within(&column.name));
+            return Err(problem(format!("missing, and {why}")).within(&column.name));
         }
         column.nulls(1);
     }
@@ -157,7 +158,7 @@ fn whole(cursor: &mut Cursor) -> Option<i64> {
 fn rare(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<u8>, depth: u32) -> Parse<()> {
     let (start, len, nulled) = (cursor.at, column.len, cursor.nulled);
     match exact(column, cursor, scratch, depth) {
-        Err(fault) if cursor.lenient && column.nullable => {
+        Err(problem) if cursor.lenient && column.nullable => {
             column.truncate(len);
             cursor.at = start;
             // Invalid JSON cannot become NULL: the whole row is bad.
@@ -166,7 +167,7 @@ fn rare(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<u8>, depth: 
             // NULLs inside of the value are dropped with it.
             cursor.keep_nulled(nulled);
             cursor.nulled += 1;
-            cursor.first_nulled.get_or_insert_with(|| fault.within(&column.name));
+            cursor.first_nulled.get_or_insert_with(|| problem.within(&column.name));
             Ok(())
         }
         done => done,
@@ -180,7 +181,7 @@ fn exact(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<u8>, depth:
     let kept = match cursor.peek() {
         b'n' if cursor.literal(b"null") => {
             if !column.nullable {
-                return Err(fault("null, and the column is NOT NULL"));
+                return Err(problem("null, and the column is NOT NULL"));
             }
             column.nulls(1);
             true
@@ -258,7 +259,7 @@ fn exact(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<u8>, depth:
                 let mut first = true;
                 while cursor.more(b']', &mut first)? {
                     let index = items.len - before;
-                    value(items, cursor, scratch, depth + 1).map_err(|fault| fault.at_index(index))?;
+                    value(items, cursor, scratch, depth + 1).map_err(|problem| problem.at_index(index))?;
                 }
                 offsets.push(items.len as i32);
                 column.valid();
@@ -284,7 +285,7 @@ fn non_finite(column: &mut Column, cursor: &mut Cursor) -> Parse<bool> {
     };
     match wanted {
         NonFinite::Null if column.nullable => column.nulls(1),
-        NonFinite::Null => return Err(fault("null, and the column is NOT NULL")),
+        NonFinite::Null => return Err(problem("null, and the column is NOT NULL")),
         NonFinite::Keep => return Ok(scalar::append(column, name.as_bytes())),
     }
     Ok(true)
@@ -292,7 +293,7 @@ fn non_finite(column: &mut Column, cursor: &mut Cursor) -> Parse<bool> {
 
 /// The error for the scalar at `start` with this text.
 #[cold]
-fn refused(column: &Column, text: &[u8], cursor: &mut Cursor, start: usize) -> Box<Fault> {
+fn refused(column: &Column, text: &[u8], cursor: &mut Cursor, start: usize) -> Box<Problem> {
     cursor.at = start;
     cursor.unexpected(&column.spelling.expected(&column.ty, text))
 }
@@ -318,7 +319,7 @@ fn map(keys: &mut Column, values: &mut Column, cursor: &mut Cursor, scratch: &mu
             Values::String(texts) => String::from_utf8_lossy(&texts.bytes[texts.offsets[last] as usize..]).into_owned(),
             _ => String::new(),
         };
-        value(values, cursor, scratch, depth).map_err(|fault| fault.within(&name(keys)))?;
+        value(values, cursor, scratch, depth).map_err(|problem| problem.within(&name(keys)))?;
     }
     Ok(())
 }
