@@ -117,8 +117,7 @@ impl Encoder for Table {
         if !self.headed {
             self.head(out);
         }
-        let columns = batch.columns().iter().zip(&self.schema.fields);
-        let views: Vec<_> = columns.map(|(column, field)| View::new(column, &field.ty)).collect::<Result<_>>()?;
+        let views = View::all(batch.columns(), &self.schema.fields)?;
         let kinds = if self.changelog { Some(row_kinds(batch)?) } else { None };
         for row in 0..batch.num_rows() {
             if let Some(kinds) = &kinds {

@@ -5,8 +5,8 @@
 //! not a library's, because it must describe a bad record and leave the batch unchanged, and because it fills the
 //! columns that all formats share.
 
-use super::column::{Column, Values};
-use super::records::{NulledFields, Parse, Problem, Record, Records, problem};
+use super::column::{Column, Values, pay_nulls};
+use super::records::{NulledFields, Parse, Problem, Record, Records, last_of_each, problem};
 use crate::error::{Error, Result};
 use ef_proto::connector::{Avro as Options, AvroConfluent};
 use ef_proto::schema::{Field, Schema as Columns};
@@ -27,9 +27,6 @@ pub(super) const MAGIC: u8 = 0;
 
 /// Largest number of cached schemas. A topic has a few, but corrupt messages have random ids.
 const SCHEMAS_MAX: usize = 1024;
-
-/// Duplicate keys of a MAP are found by comparing up to this many entries with each other; larger maps use hashing.
-const SMALL_MAP: usize = 8;
 
 /// A source of schemas by id. It retries requests itself, and remembers unknown ids for a while.
 pub trait SchemaRegistry: Send {
@@ -108,8 +105,7 @@ impl Reader {
             (Node::Text, Values::String(text)) => {
                 let bytes = wire.bytes()?;
                 std::str::from_utf8(bytes).map_err(|e| problem(format!("expected UTF-8: {e}")))?;
-                text.bytes.extend_from_slice(bytes);
-                text.end();
+                text.push(bytes);
             }
             (Node::Double, Values::Float64(values)) => values.push(f64::from_le_bytes(wire.array()?)),
             (Node::Ticks(by, of), Values::Timestamp { values, .. }) => {
@@ -124,22 +120,15 @@ impl Reader {
             (Node::Whole, Values::Int8(values)) => values.push(narrow(wire.int()?, "TINYINT")?),
             (Node::WholeToFloat, Values::Float32(values)) => values.push(wire.long()? as f32),
             (Node::WholeToFloat, Values::Float64(values)) => values.push(wire.long()? as f64),
-            (Node::Bytes, Values::Bytes(var)) => {
-                var.bytes.extend_from_slice(wire.bytes()?);
-                var.end();
-            }
-            (Node::Fixed(size), Values::Bytes(var)) => {
-                var.bytes.extend_from_slice(wire.take(*size)?);
-                var.end();
-            }
+            (Node::Bytes, Values::Bytes(var)) => var.push(wire.bytes()?),
+            (Node::Fixed(size), Values::Bytes(var)) => var.push(wire.take(*size)?),
             (Node::Uuid, Values::String(text)) => {
                 write_uuid(&mut text.bytes, wire.array()?);
                 text.end();
             }
             (Node::Enum(symbols), Values::String(text)) => {
                 let symbol = wire.branch(symbols.len())?;
-                text.bytes.extend_from_slice(symbols[symbol].as_bytes());
-                text.end();
+                text.push(symbols[symbol].as_bytes());
             }
             (Node::Date, Values::Date(values)) => values.push(wire.int()?),
             (Node::Time(of), Values::Time(values)) => {
@@ -175,10 +164,7 @@ impl Reader {
                 offsets.push(keys.len as i32);
             }
             (Node::Record(record), Values::Row { fields, owed, .. }) => {
-                let nulls = std::mem::take(owed);
-                if nulls > 0 {
-                    fields.iter_mut().for_each(|field| field.nulls(nulls));
-                }
+                pay_nulls(fields, owed);
                 self.record(record, wire, fields)?;
             }
             _ => return Err(problem(format!("cannot be in a column of {}", column.ty))),
@@ -204,7 +190,7 @@ impl Reader {
                 self.entry(key, node, wire, keys, values)?;
             }
         }
-        let last = last_ones(&entries);
+        let last = last_of_each(&entries, |(key, _)| *key);
         if last.len() == entries.len() {
             return Ok(());
         }
@@ -222,23 +208,11 @@ impl Reader {
 
     fn entry(&self, key: &[u8], node: &Node, wire: &mut Wire, keys: &mut Column, values: &mut Column) -> Parse<()> {
         let Values::String(text) = &mut keys.values else { return Err(problem("a key that is no STRING")) };
-        text.bytes.extend_from_slice(key);
-        text.end();
+        text.push(key);
         keys.valid();
         let name = || String::from_utf8_lossy(&key[..key.len().min(40)]).into_owned();
         self.value(node, wire, values).map_err(|problem| problem.within(&name()))
     }
-}
-
-/// The entries without a later one with the same key.
-fn last_ones<'a>(entries: &[(&'a [u8], usize)]) -> Vec<(&'a [u8], usize)> {
-    if entries.len() <= SMALL_MAP {
-        let last = |at: &usize| entries[at + 1..].iter().all(|(key, _)| *key != entries[*at].0);
-        return (0..entries.len()).filter(last).map(|at| entries[at]).collect();
-    }
-    let mut places: HashMap<&[u8], usize, foldhash::fast::FixedState> = HashMap::default();
-    places.extend(entries.iter().copied());
-    entries.iter().filter(|(key, at)| places.get(key) == Some(at)).copied().collect()
 }
 
 fn narrow<T: TryFrom<i32>>(value: i32, ty: &str) -> Parse<T> {

@@ -74,6 +74,13 @@ impl Var {
         self.offsets.push(self.bytes.len() as i32);
     }
 
+    /// Appends a whole value.
+    #[inline(always)]
+    pub fn push(&mut self, value: &[u8]) {
+        self.bytes.extend_from_slice(value);
+        self.end();
+    }
+
     /// Drops the bytes of an unfinished value.
     #[inline]
     pub fn rewind(&mut self) {
@@ -344,14 +351,8 @@ impl Column {
                 Arc::new(BinaryArray::new(offsets, bytes, nulls))
             }
             Values::Row { fields, owed, .. } => {
-                let owed = std::mem::take(owed);
-                let arrays = fields
-                    .iter_mut()
-                    .map(|field| {
-                        field.nulls(owed);
-                        field.finish()
-                    })
-                    .collect::<Result<Vec<_>>>()?;
+                pay_nulls(fields, owed);
+                let arrays = fields.iter_mut().map(Column::finish).collect::<Result<Vec<_>>>()?;
                 let Arrow::Struct(types) = self.arrow.data_type() else { unreachable!("a ROW is a struct") };
                 let array = match arrays.is_empty() {
                     true => StructArray::new_empty_fields(len, nulls),
@@ -386,6 +387,15 @@ pub(crate) fn take_batch(columns: &mut [Column], schema: &SchemaRef, rows: usize
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
     let columns = columns.iter_mut().map(Column::finish).collect::<Result<Vec<_>>>()?;
     RecordBatch::try_new_with_options(schema.clone(), columns, &options).internal(|| "decoded rows".into())
+}
+
+/// Gives the fields of a ROW the NULLs that they are owed, before the next value is appended to them.
+#[inline(always)]
+pub(crate) fn pay_nulls(fields: &mut [Column], owed: &mut usize) {
+    let nulls = std::mem::take(owed);
+    if nulls > 0 {
+        fields.iter_mut().for_each(|field| field.nulls(nulls));
+    }
 }
 
 fn take_offsets(offsets: &mut Vec<i32>) -> OffsetBuffer<i32> {

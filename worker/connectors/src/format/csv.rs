@@ -20,7 +20,7 @@ mod units;
 pub use layout::Layout;
 
 use super::column::{Column, Values, take_batch};
-use super::decode::{DecodeError, Decoded, Decoder, Form, Head, Nulled, Resumed, Stop};
+use super::decode::{DecodeError, Decoded, Decoder, Form, Head, Nulled, Resumed, Stop, line_ends};
 use super::scalar;
 use super::spelling::Spelling;
 use crate::error::{Error, Result};
@@ -253,10 +253,6 @@ fn wrong_number(record: &Record, layout: &Layout) -> Option<Problem> {
     }
     let columns = if wanted == 1 { "column" } else { "columns" };
     Some((None, format!("expected {wanted} {columns}, found {found}")))
-}
-
-fn line_ends(bytes: &[u8]) -> u64 {
-    memchr::memchr_iter(b'\n', bytes).count() as u64
 }
 
 impl Decoder for CsvDecoder {

@@ -24,6 +24,7 @@ pub(crate) use charset::document;
 #[cfg(feature = "kafka")]
 pub(crate) use column::{Column, Values};
 pub use decode::{DecodeError, Decoded, Decoder, ErrorRows, Form, Head, Nulled, Resumed, Stop, decoder, registered};
+pub(crate) use scalar::expected;
 
 /// A column with the values of these texts; None: NULL. Err: the index of the first text that has no value of this
 /// type.
@@ -37,11 +38,6 @@ pub(crate) fn of_texts(field: &Field, texts: &[Option<&[u8]>]) -> Result<std::re
         }
     }
     column.finish().map(Ok)
-}
-
-/// The notation of a type's values, for messages.
-pub(crate) fn expected(ty: &ef_proto::schema::DataType) -> &'static str {
-    scalar::expected(ty)
 }
 
 /// A METADATA column with the value of `text` in each of its `rows` rows.

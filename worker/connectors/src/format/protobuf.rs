@@ -5,24 +5,20 @@
 //! column are passed over, groups too; a field whose wire type is another than its own is an error. Nothing is
 //! allocated by what a length says before as many bytes have been seen.
 
-use super::column::{Column, Values};
-use super::records::{NulledFields, Parse, Record, Records, problem};
+use super::column::{Column, Values, pay_nulls};
+use super::records::{NulledFields, Parse, Record, Records, last_of_each, problem};
 use crate::error::{Error, Result};
 use crate::time::civil;
 use ef_proto::connector::protobuf::{self, Message, Unset};
 use ef_proto::connector::{OnError, Protobuf as Options};
 use ef_proto::schema::{Schema, Unit};
 use layout::{Layout, Target};
-use std::collections::HashMap;
 use wire::Wire;
 
 mod layout;
 #[cfg(test)]
 mod tests;
 pub(super) mod wire;
-
-/// Duplicate keys of a MAP are found by comparing up to this many entries with each other; larger maps use hashing.
-const SMALL_MAP: usize = 8;
 
 pub(crate) struct Protobuf {
     layout: Layout,
@@ -302,23 +298,14 @@ fn map(
         }
         found.push(pair);
     }
-    let same = |slot: &Slot| -> (u64, &[u8]) {
+    let same = |(slot, _): &(Slot, Slot)| -> (u64, &[u8]) {
         match *slot {
             Slot::Number(number) => (key.normal(number), &[]),
             Slot::Span(start, end) => (0, &input[start..end]),
             Slot::Nothing | Slot::Merged(_) => (0, &[]),
         }
     };
-    let last: Vec<usize> = if found.len() <= SMALL_MAP {
-        let is_last = |at: &usize| found[at + 1..].iter().all(|(other, _)| same(other) != same(&found[*at].0));
-        (0..found.len()).filter(is_last).collect()
-    } else {
-        let mut places: HashMap<(u64, &[u8]), usize, foldhash::fast::FixedState> = HashMap::default();
-        places.extend(found.iter().enumerate().map(|(at, (key, _))| (same(key), at)));
-        (0..found.len()).filter(|at| places.get(&same(&found[*at].0)) == Some(at)).collect()
-    };
-    for at in last {
-        let (key_slot, value_slot) = found[at];
+    for (key_slot, value_slot) in last_of_each(&found, same) {
         match key_slot {
             Slot::Nothing => key.write_default(keys, &Unset::Zero, scratch),
             slot => key.write(keys, slot, input, scratch),
@@ -424,18 +411,11 @@ impl layout::Kind {
         match (self, &mut column.values) {
             (layout::Kind::String, Values::String(text)) => {
                 std::str::from_utf8(bytes).map_err(|e| problem(format!("expected UTF-8: {e}")))?;
-                text.bytes.extend_from_slice(bytes);
-                text.end();
+                text.push(bytes);
             }
-            (layout::Kind::Bytes, Values::Bytes(var)) => {
-                var.bytes.extend_from_slice(bytes);
-                var.end();
-            }
+            (layout::Kind::Bytes, Values::Bytes(var)) => var.push(bytes),
             (layout::Kind::Message(layout), Values::Row { fields, owed, .. }) => {
-                let nulls = std::mem::take(owed);
-                if nulls > 0 {
-                    fields.iter_mut().for_each(|field| field.nulls(nulls));
-                }
+                pay_nulls(fields, owed);
                 message(layout, fields, column.len, bytes, scratch)?;
             }
             (layout::Kind::Timestamp, Values::Timestamp { values, unit }) => values.push(timestamp(bytes, *unit)?),

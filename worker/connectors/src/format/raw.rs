@@ -45,14 +45,12 @@ impl Raw {
         match &mut column.values {
             Values::String(text) => {
                 std::str::from_utf8(payload).map_err(|e| problem(format!("expected UTF-8: {e}")))?;
-                text.bytes.extend_from_slice(payload);
-                text.end();
+                text.push(payload);
                 column.valid();
                 Ok(())
             }
             Values::Bytes(bytes) => {
-                bytes.bytes.extend_from_slice(payload);
-                bytes.end();
+                bytes.push(payload);
                 column.valid();
                 Ok(())
             }

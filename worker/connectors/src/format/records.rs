@@ -12,6 +12,9 @@ use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use ef_proto::connector::OnError;
 use ef_proto::schema::Schema;
+use foldhash::fast::FixedState;
+use std::collections::HashMap;
+use std::hash::Hash;
 
 /// Why a record cannot be decoded: the field as a dotted path, and the reason.
 #[derive(Debug, PartialEq, Eq)]
@@ -55,6 +58,20 @@ impl Problem {
 pub(crate) struct NulledFields {
     pub fields: u64,
     pub first: Option<Box<Problem>>,
+}
+
+/// Duplicate keys of a MAP are found by comparing up to this many entries with each other; larger maps use hashing.
+const SMALL_MAP: usize = 8;
+
+/// The entries of a MAP that no later one with the same key replaces, in their order.
+pub(crate) fn last_of_each<E: Copy, K: Eq + Hash>(entries: &[E], key: impl Fn(&E) -> K) -> Vec<E> {
+    let all = entries.iter().enumerate();
+    if entries.len() <= SMALL_MAP {
+        let is_last = |(at, entry): &(usize, &E)| entries[at + 1..].iter().all(|later| key(later) != key(entry));
+        return all.filter(is_last).map(|(_, entry)| *entry).collect();
+    }
+    let last: HashMap<K, usize, FixedState> = all.clone().map(|(at, entry)| (key(entry), at)).collect();
+    all.filter(|(at, entry)| last[&key(entry)] == *at).map(|(_, entry)| *entry).collect()
 }
 
 pub(crate) trait Record: Send {

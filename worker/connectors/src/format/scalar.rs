@@ -38,8 +38,7 @@ pub(crate) fn append(column: &mut Column, text: &[u8]) -> bool {
             if std::str::from_utf8(text).is_err() {
                 return false;
             }
-            v.bytes.extend_from_slice(text);
-            v.end();
+            v.push(text);
         }
         Values::Bytes(v) => {
             if !base64(text, &mut v.bytes) {
@@ -61,13 +60,7 @@ fn append_scalar(column: &mut Column, text: &[u8]) -> bool {
     let integer = || integer(text);
     let spelling = &column.spelling;
     let kept = match &mut column.values {
-        Values::Boolean(v) => match boolean(text) {
-            Some(value) => {
-                v.push(value);
-                true
-            }
-            None => false,
-        },
+        Values::Boolean(v) => boolean(text).map(|value| v.push(value)).is_some(),
         Values::Int8(v) => keep(v, integer().and_then(|n| n.try_into().ok())),
         Values::Int16(v) => keep(v, integer().and_then(|n| n.try_into().ok())),
         Values::Int32(v) => keep(v, integer().and_then(|n| n.try_into().ok())),

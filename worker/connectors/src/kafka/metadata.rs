@@ -91,10 +91,7 @@ impl Metadata {
 fn text(column: &mut Column, value: Option<&[u8]>) {
     let Some(value) = value else { return column.nulls(1) };
     match &mut column.values {
-        Values::Bytes(var) => {
-            var.bytes.extend_from_slice(value);
-            var.end();
-        }
+        Values::Bytes(var) => var.push(value),
         Values::String(var) => {
             match std::str::from_utf8(value) {
                 Ok(value) => var.bytes.extend_from_slice(value.as_bytes()),

@@ -1,6 +1,6 @@
 //! Fields that are not in the usual notation of their column, and fields with several values.
 
-use super::super::column::{Column, Values};
+use super::super::column::{Column, Values, pay_nulls};
 use super::super::scalar;
 use super::layout::{is_number, is_text};
 use super::number::{self, Respelled};
@@ -81,8 +81,7 @@ pub(super) fn parts(column: &mut Column, text: &[u8], mark: u8) -> bool {
             fits
         }
         Values::Row { fields, owed, .. } => {
-            let nulls = std::mem::take(owed);
-            fields.iter_mut().for_each(|field| field.nulls(nulls));
+            pay_nulls(fields, owed);
             let fits = fields.iter_mut().all(|field| one(field, pieces.next().unwrap_or_default()));
             fits && pieces.next().is_none()
         }

@@ -27,8 +27,7 @@ impl Encoder {
 
 impl super::Encoder for Encoder {
     fn write(&mut self, batch: &RecordBatch, out: &mut Vec<u8>, end: &mut dyn FnMut(&mut Vec<u8>)) -> Result<()> {
-        let columns = batch.columns().iter().zip(&self.schema.fields);
-        let views: Vec<View> = columns.map(|(column, field)| View::new(column, &field.ty)).collect::<Result<_>>()?;
+        let views = View::all(batch.columns(), &self.schema.fields)?;
         for row in 0..batch.num_rows() {
             out.extend_from_slice(&self.prefix);
             write_row(&self.schema.fields, &views, row, out)?;

@@ -78,8 +78,7 @@ impl Encoder {
     }
 
     fn rows(&self, batch: &RecordBatch, out: &mut Vec<u8>, end: &mut dyn FnMut(&mut Vec<u8>)) -> Result<()> {
-        let columns = batch.columns().iter().zip(&self.schema.fields);
-        let views: Vec<_> = columns.map(|(column, field)| View::new(column, &field.ty)).collect::<Result<_>>()?;
+        let views = View::all(batch.columns(), &self.schema.fields)?;
         for row in 0..batch.num_rows() {
             for (i, view) in views.iter().enumerate() {
                 if i > 0 {

@@ -26,8 +26,7 @@ impl Encoder {
 
 impl super::Encoder for Encoder {
     fn write(&mut self, batch: &RecordBatch, out: &mut Vec<u8>, end: &mut dyn FnMut(&mut Vec<u8>)) -> Result<()> {
-        let columns = batch.columns().iter().zip(&self.schema.fields);
-        let views: Vec<View> = columns.map(|(column, field)| View::new(column, &field.ty)).collect::<Result<_>>()?;
+        let views = View::all(batch.columns(), &self.schema.fields)?;
         let writer = Writer { null_string: &self.null_string };
         for row in 0..batch.num_rows() {
             writer.message(&self.message, &views, row, out).map_err(|problem| {
@@ -113,10 +112,7 @@ impl Writer<'_> {
         match kind {
             Kind::Double | Kind::Fixed64 | Kind::Sfixed64 => out.extend_from_slice(&[0; 8]),
             Kind::Float | Kind::Fixed32 | Kind::Sfixed32 => out.extend_from_slice(&[0; 4]),
-            Kind::String => {
-                wire::write_varint(out, self.null_string.len() as u64);
-                out.extend_from_slice(self.null_string.as_bytes());
-            }
+            Kind::String => write_span(out, self.null_string.as_bytes()),
             Kind::Enum(values) => {
                 let first = values.first().map_or(0, |(number, _)| *number);
                 wire::write_varint(out, i64::from(first) as u64);
@@ -132,16 +128,8 @@ impl Writer<'_> {
             (Kind::Double, Values::Float64(v)) => out.extend_from_slice(&v[row].to_le_bytes()),
             (Kind::Float, Values::Float32(v)) => out.extend_from_slice(&v[row].to_le_bytes()),
             (Kind::Float, Values::Float64(v)) => out.extend_from_slice(&(v[row] as f32).to_le_bytes()),
-            (Kind::String, Values::String(v)) => {
-                let text = v.value(row).as_bytes();
-                wire::write_varint(out, text.len() as u64);
-                out.extend_from_slice(text);
-            }
-            (Kind::Bytes, Values::Bytes(v)) => {
-                let bytes = v.value(row);
-                wire::write_varint(out, bytes.len() as u64);
-                out.extend_from_slice(bytes);
-            }
+            (Kind::String, Values::String(v)) => write_span(out, v.value(row).as_bytes()),
+            (Kind::Bytes, Values::Bytes(v)) => write_span(out, v.value(row)),
             (Kind::Enum(values), Values::String(v)) => {
                 wire::write_varint(out, i64::from(number_of(values, v.value(row))?) as u64);
             }
@@ -228,6 +216,12 @@ fn tag(number: u32, kind: &Kind, out: &mut Vec<u8>) {
 
 fn write_tag(number: u32, wire_type: u8, out: &mut Vec<u8>) {
     wire::write_varint(out, u64::from(number) << 3 | u64::from(wire_type));
+}
+
+#[inline]
+fn write_span(out: &mut Vec<u8>, bytes: &[u8]) {
+    wire::write_varint(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
 }
 
 /// Writes the output of `write` after its length, which mostly needs one byte.

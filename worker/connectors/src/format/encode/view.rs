@@ -4,12 +4,12 @@
 use crate::error::{Error, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
-use arrow_array::{Array, BinaryArray, BooleanArray, PrimitiveArray, StringArray};
+use arrow_array::{Array, ArrayRef, BinaryArray, BooleanArray, PrimitiveArray, StringArray};
 use arrow_buffer::NullBuffer;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use ef_proto::error::Code;
-use ef_proto::schema::{DataType, Unit};
+use ef_proto::schema::{DataType, Field, Unit};
 
 /// A column's NULLs and values.
 pub(crate) struct View<'a> {
@@ -68,11 +68,7 @@ impl<'a> View<'a> {
             }
             .map(|v| Values::Timestamp(v, *unit, matches!(ty, DataType::TimestampLtz(_)))),
             DataType::Row(fields) => match array.as_struct_opt() {
-                Some(row) if row.num_columns() == fields.len() => {
-                    let columns = row.columns().iter().zip(fields);
-                    let views = columns.map(|(column, field)| View::new(column, &field.ty)).collect::<Result<_>>()?;
-                    Some(Values::Row(views))
-                }
+                Some(row) if row.num_columns() == fields.len() => Some(Values::Row(View::all(row.columns(), fields)?)),
                 _ => None,
             },
             DataType::Array(item) => match array.as_list_opt::<i32>() {
@@ -90,6 +86,11 @@ impl<'a> View<'a> {
             DataType::Interval => None,
         };
         Ok(View { nulls: array.nulls(), values: values.ok_or_else(mismatch)? })
+    }
+
+    /// A view for each field. Further columns, such as the kind of a change, are left out.
+    pub fn all(columns: &'a [ArrayRef], fields: &[Field]) -> Result<Vec<View<'a>>> {
+        columns.iter().zip(fields).map(|(column, field)| View::new(column, &field.ty)).collect()
     }
 
     #[inline(always)]

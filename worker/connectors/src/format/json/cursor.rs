@@ -451,6 +451,20 @@ impl<'a> Cursor<'a> {
         Ok(())
     }
 
+    /// The content of the string at the cursor: a part of the input, or in `scratch` if it has escapes.
+    #[inline(always)]
+    pub fn string<'s>(&mut self, scratch: &'s mut Vec<u8>) -> Parse<&'s [u8]>
+    where
+        'a: 's,
+    {
+        if let Some(text) = self.plain_string()? {
+            return Ok(text);
+        }
+        scratch.clear();
+        self.escaped_string(scratch)?;
+        Ok(scratch)
+    }
+
     /// Moves the cursor into the array or object that begins here.
     #[inline(always)]
     pub fn open(&mut self, depth: u32) -> Parse<()> {

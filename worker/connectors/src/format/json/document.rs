@@ -4,7 +4,7 @@
 //! commas, white space and the brackets of the root may follow in any number. Only the end tells whether an array was
 //! closed, so the bytes behind its last row are left for the last call.
 
-use super::super::decode::{DecodeError, Decoded, Head, Nulled, Stop};
+use super::super::decode::{DecodeError, Decoded, Head, Nulled, Stop, line_ends};
 use super::JsonDecoder;
 use super::cursor::Cursor;
 use super::rows::Rows;
@@ -77,10 +77,6 @@ fn end_of(input: &[u8], start: usize) -> Option<usize> {
         at += 1;
     }
     None
-}
-
-fn line_ends(bytes: &[u8]) -> u64 {
-    memchr::memchr_iter(b'\n', bytes).count() as u64
 }
 
 impl JsonDecoder {

@@ -44,7 +44,7 @@ impl Key {
 }
 
 /// The keys of an object: those of columns first, then remembered ones.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Keys {
     columns: usize,
     keys: Vec<Key>,
@@ -56,8 +56,7 @@ pub(crate) struct Keys {
 
 impl Keys {
     pub fn new<'a>(names: impl Iterator<Item = &'a str>) -> Keys {
-        let mut this =
-            Keys { columns: 0, keys: Vec::new(), lookup: HashMap::default(), order: Vec::new(), scratch: Vec::new() };
+        let mut this = Keys::default();
         for name in names {
             // A name that needs escapes in JSON never matches its `Key`, and is always looked up.
             this.lookup.entry(name.as_bytes().into()).or_insert(this.columns);
@@ -93,15 +92,7 @@ impl Keys {
         if cursor.peek() != b'"' {
             return Err(cursor.unexpected("a key in double quotes"));
         }
-        let plain = cursor.plain_string()?;
-        let name = match plain {
-            Some(name) => name,
-            None => {
-                self.scratch.clear();
-                cursor.escaped_string(&mut self.scratch)?;
-                &self.scratch
-            }
-        };
+        let name = cursor.string(&mut self.scratch)?;
         cursor.colon()?;
         let index = match self.lookup.get(name) {
             Some(&index) => index,

@@ -55,25 +55,21 @@ impl Rows {
     /// Appends the rows of the value at the cursor. After an error the table must be cut back.
     pub fn append(&self, table: &mut Table, cursor: &mut Cursor) -> Parse<()> {
         match self {
-            Rows::Root => objects(cursor, 1, |cursor, depth| table.object(cursor, depth)),
+            Rows::Root => objects(cursor, 1, &mut |cursor, depth| table.object(cursor, depth)),
             Rows::Senml => {
                 let mut pack = Pack::default();
-                objects(cursor, 1, |cursor, depth| pack.record(table, cursor, depth))
+                objects(cursor, 1, &mut |cursor, depth| pack.record(table, cursor, depth))
             }
             Rows::Behind(keys) => {
                 let mut outer = Vec::new();
-                objects(cursor, 1, |cursor, depth| behind(keys, table, &mut outer, cursor, depth))
+                objects(cursor, 1, &mut |cursor, depth| behind(keys, table, &mut outer, cursor, depth))
             }
         }
     }
 }
 
 /// Calls `each` with the object at the cursor, or with every object of the array and its nested arrays.
-fn objects(cursor: &mut Cursor, depth: u32, mut each: impl FnMut(&mut Cursor, u32) -> Parse<()>) -> Parse<()> {
-    objects_of(cursor, depth, &mut each)
-}
-
-fn objects_of(cursor: &mut Cursor, depth: u32, each: &mut dyn FnMut(&mut Cursor, u32) -> Parse<()>) -> Parse<()> {
+fn objects(cursor: &mut Cursor, depth: u32, each: &mut dyn FnMut(&mut Cursor, u32) -> Parse<()>) -> Parse<()> {
     match cursor.peek() {
         b'{' => each(cursor, depth),
         b'[' => {
@@ -82,7 +78,7 @@ fn objects_of(cursor: &mut Cursor, depth: u32, each: &mut dyn FnMut(&mut Cursor,
             while cursor.more(b']', &mut first)? {
                 match cursor.peek() {
                     b'{' => each(cursor, depth + 1),
-                    b'[' => objects_of(cursor, depth + 1, each),
+                    b'[' => objects(cursor, depth + 1, each),
                     _ => Err(cursor.unexpected("a JSON object")),
                 }
                 .map_err(|problem| problem.at_index(index))?;
@@ -117,7 +113,7 @@ fn behind(keys: &[String], table: &mut Table, outer: &mut Outer, cursor: &mut Cu
     cursor.at = next;
     // null: there are no rows.
     if cursor.peek() != b'n' {
-        objects(cursor, depth + 1, |cursor, depth| behind(inner, table, outer, cursor, depth))
+        objects(cursor, depth + 1, &mut |cursor, depth| behind(inner, table, outer, cursor, depth))
             .map_err(|problem| problem.within(key))?;
     }
     outer.truncate(around);

@@ -1,6 +1,6 @@
 //! Reads one JSON value into a column: the common forms here, all others in [`rare`].
 
-use super::super::column::{Column, Values};
+use super::super::column::{Column, Values, pay_nulls};
 use super::super::scalar;
 use super::super::spelling::Logical;
 use super::connect;
@@ -97,8 +97,7 @@ pub(super) fn value(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<
                 && !matches!(column.spelling.logical, Logical::Decimal(_))
                 && let Some(text) = cursor.plain_string()?
             {
-                var.bytes.extend_from_slice(text);
-                var.end();
+                var.push(text);
                 column.valid();
                 return Ok(());
             }
@@ -187,14 +186,7 @@ fn exact(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<u8>, depth:
             true
         }
         b'"' => {
-            let text = match cursor.plain_string()? {
-                Some(text) => text,
-                None => {
-                    scratch.clear();
-                    cursor.escaped_string(scratch)?;
-                    scratch
-                }
-            };
+            let text = cursor.string(scratch)?;
             let appended = match connect::scale_of(column) {
                 None => scalar::append(column, text),
                 Some(scale) => match connect::decimal(text, scale) {
@@ -235,10 +227,7 @@ fn exact(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<u8>, depth:
             let len = column.len;
             match &mut column.values {
                 Values::Row { fields, keys, owed } => {
-                    let nulls = std::mem::take(owed);
-                    if nulls > 0 {
-                        fields.iter_mut().for_each(|field| field.nulls(nulls));
-                    }
+                    pay_nulls(fields, owed);
                     object(fields, keys, len, cursor, scratch, depth + 1)?;
                     column.valid();
                     true
@@ -330,14 +319,7 @@ fn key(keys: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<u8>) -> Parse<(
     if cursor.peek() != b'"' {
         return Err(cursor.unexpected("a key in double quotes"));
     }
-    let text = match cursor.plain_string()? {
-        Some(text) => text,
-        None => {
-            scratch.clear();
-            cursor.escaped_string(scratch)?;
-            scratch
-        }
-    };
+    let text = cursor.string(scratch)?;
     if !scalar::append(keys, text) {
         cursor.at = start;
         return Err(cursor.unexpected(&format!("a key that is {}", scalar::expected(&keys.ty))));
