@@ -9,23 +9,16 @@ use std::collections::HashMap;
 
 mod default;
 mod descriptor;
+mod message;
 
 pub use descriptor::{prune, prune_text};
+pub use message::{Message, Target};
 
 /// Of a message's pruned descriptor. Plans are kept by the coordinator, and have a limit of their own.
 pub const DESCRIPTOR_BYTES_MAX: usize = 128 << 10;
 
 /// Of a file that protoc wrote.
 pub const FILE_BYTES_MAX: usize = 16 << 20;
-
-/// A message, read or written as a row.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Message {
-    /// Of each column, in the order of the schema.
-    pub fields: Vec<MessageField>,
-    /// Fields without a column that clear one with a column: (their number, the oneof).
-    pub rivals: Vec<(u32, u32)>,
-}
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct MessageField {
@@ -72,11 +65,28 @@ pub enum Kind {
     Bool,
     String,
     Bytes,
-    /// Numbers and their names; the first name of a number is what it reads as.
-    Enum(Vec<(i32, String)>),
+    Enum(Enum),
     Message(Message),
     /// `google.protobuf.Timestamp` in a TIMESTAMP or TIMESTAMP_LTZ column.
     Timestamp,
+}
+
+/// The numbers of an enum and their names.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Enum {
+    pub declared: Vec<(i32, String)>,
+    /// Each number once, in order, with its first declared name: what it reads as.
+    pub by_number: Vec<(i32, String)>,
+}
+
+impl Enum {
+    fn new(declared: Vec<(i32, String)>) -> Enum {
+        let mut by_number = declared.clone();
+        // The sort is stable.
+        by_number.sort_by_key(|(number, _)| *number);
+        by_number.dedup_by_key(|(number, _)| *number);
+        Enum { declared, by_number }
+    }
 }
 
 /// What a field without value stands for.
@@ -128,7 +138,7 @@ fn compile_message(pool: &Pool, name: &str, schema: &Schema) -> Result<Message, 
         (oneofs.contains(&oneof) && !has_column).then_some((field.number() as u32, oneof))
     });
     let rivals = rivals.collect();
-    Ok(Message { fields, rivals })
+    Ok(Message::new(fields, rivals))
 }
 
 fn shape(pool: &Pool, field: &FieldDescriptor, syntax: Syntax, ty: &DataType) -> Result<Shape, String> {
@@ -152,7 +162,7 @@ fn shape(pool: &Pool, field: &FieldDescriptor, syntax: Syntax, ty: &DataType) ->
     let default = match field.default_value.as_deref() {
         Some(text) => default::parse(&kind, text).ok_or_else(|| format!("its default '{text}' cannot be read"))?,
         None => match &kind {
-            Kind::Enum(values) => Unset::Int(values.first().map_or(0, |(number, _)| i64::from(*number))),
+            Kind::Enum(values) => Unset::Int(values.declared.first().map_or(0, |(number, _)| i64::from(*number))),
             _ => Unset::Zero,
         },
     };
@@ -186,8 +196,7 @@ fn kind(pool: &Pool, field: &FieldDescriptor, ty: &DataType) -> Result<Kind, Str
         Type::String => (Kind::String, *ty == T::String, "a string", "STRING"),
         Type::Bytes => (Kind::Bytes, *ty == T::Bytes, "bytes", "BYTES"),
         Type::Enum => {
-            let values = pool.enumeration(name)?;
-            (Kind::Enum(values), *ty == T::String || integer, "an enum", "STRING or INT")
+            (Kind::Enum(Enum::new(pool.enumeration(name)?)), *ty == T::String || integer, "an enum", "STRING or INT")
         }
         Type::Group => return Err("the field is a group, which is not supported".into()),
         Type::Message if name == "google.protobuf.Timestamp" && ty.is_timestamp() => (Kind::Timestamp, true, "", ""),

@@ -17,7 +17,7 @@ pub fn parse(kind: &Kind, text: &str) -> Option<Unset> {
         Kind::Bool => Unset::Int(text.parse::<bool>().ok()?.into()),
         Kind::String => Unset::Bytes(text.as_bytes().to_vec()),
         Kind::Bytes => Unset::Bytes(unescape(text.as_bytes())?),
-        Kind::Enum(values) => Unset::Int(values.iter().find(|(_, name)| name == text)?.0.into()),
+        Kind::Enum(values) => Unset::Int(values.declared.iter().find(|(_, name)| name == text)?.0.into()),
         Kind::Message(_) | Kind::Timestamp => return None,
     })
 }

@@ -108,38 +108,33 @@ pub struct EnumValue {
 }
 
 /// `FieldDescriptorProto.Type`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[repr(i32)]
 pub enum Type {
-    Double,
-    Float,
-    Int64,
-    Uint64,
-    Int32,
-    Fixed64,
-    Fixed32,
-    Bool,
-    String,
-    Group,
-    Message,
-    Bytes,
-    Uint32,
-    Enum,
-    Sfixed32,
-    Sfixed64,
-    Sint32,
-    Sint64,
+    Double = 1,
+    Float = 2,
+    Int64 = 3,
+    Uint64 = 4,
+    Int32 = 5,
+    Fixed64 = 6,
+    Fixed32 = 7,
+    Bool = 8,
+    String = 9,
+    Group = 10,
+    Message = 11,
+    Bytes = 12,
+    Uint32 = 13,
+    Enum = 14,
+    Sfixed32 = 15,
+    Sfixed64 = 16,
+    Sint32 = 17,
+    Sint64 = 18,
 }
 
 impl FieldDescriptor {
     pub fn ty(&self) -> Result<Type, String> {
-        use Type::*;
-        const ALL: [Type; 18] = [
-            Double, Float, Int64, Uint64, Int32, Fixed64, Fixed32, Bool, String, Group, Message, Bytes, Uint32, Enum,
-            Sfixed32, Sfixed64, Sint32, Sint64,
-        ];
         let number = self.r#type.unwrap_or(0);
-        let at = usize::try_from(number - 1).ok();
-        at.and_then(|at| ALL.get(at)).copied().ok_or_else(|| format!("the field is of an unknown type {number}"))
+        Type::try_from(number).map_err(|_| format!("the field is of an unknown type {number}"))
     }
 
     pub fn packed(&self) -> Option<bool> {

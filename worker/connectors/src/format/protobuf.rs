@@ -9,28 +9,28 @@ use super::column::{Column, Values, pay_nulls};
 use super::records::{NulledFields, Parse, Record, Records, last_of_each, problem};
 use crate::error::{Error, Result};
 use crate::time::civil;
-use ef_proto::connector::protobuf::{self, Message, Unset};
+use ef_proto::connector::protobuf::{self, Enum, Kind, Message, MessageField, Shape, Target, Unset};
 use ef_proto::connector::{OnError, Protobuf as Options};
 use ef_proto::schema::{Schema, Unit};
-use layout::{Layout, Target};
+
 use wire::Wire;
 
-mod layout;
 #[cfg(test)]
 mod tests;
 pub(super) mod wire;
 
 pub(crate) struct Protobuf {
-    layout: Layout,
+    layout: Message,
     scratch: Scratch,
 }
 
 pub(crate) fn decoder(schema: &Schema, options: &Options) -> Result<Records<Protobuf>> {
-    let layout = Layout::new(&compile(schema, options)?, options.read_defaults);
+    let layout = compile(schema, options)?;
+    let scratch = Scratch { read_defaults: options.read_defaults, ..Scratch::default() };
     // If one field of a message is bad, no other field is reliable, so the whole message is skipped instead of setting
     // the field to NULL.
     let on_error = if options.on_error == OnError::Null { OnError::Skip } else { options.on_error };
-    Records::new(Protobuf { layout, scratch: Scratch::default() }, schema, on_error)
+    Records::new(Protobuf { layout, scratch }, schema, on_error)
 }
 
 pub(super) fn compile(schema: &Schema, options: &Options) -> Result<Message> {
@@ -55,6 +55,8 @@ type Entry = (usize, usize, usize);
 
 #[derive(Default)]
 struct Scratch {
+    /// A field that was not set has its default.
+    read_defaults: bool,
     slots: Vec<Slot>,
     entries: Vec<Entry>,
     merged: Vec<Vec<u8>>,
@@ -75,7 +77,7 @@ impl Record for Protobuf {
 }
 
 /// Decodes `input` into row `row` of the columns, which have `row` values each.
-fn message(layout: &Layout, columns: &mut [Column], row: usize, input: &[u8], scratch: &mut Scratch) -> Parse<()> {
+fn message(layout: &Message, columns: &mut [Column], row: usize, input: &[u8], scratch: &mut Scratch) -> Parse<()> {
     let base = scratch.slots.len();
     let entries = scratch.entries.len();
     scratch.slots.resize(base + layout.fields.len(), Slot::Nothing);
@@ -103,14 +105,12 @@ fn message(layout: &Layout, columns: &mut [Column], row: usize, input: &[u8], sc
     let mut next = entries;
     for (index, (field, column)) in layout.fields.iter().zip(columns.iter_mut()).enumerate() {
         let slot = scratch.slots[base + index];
-        debug_assert!(matches!(field.shape, layout::Shape::Repeated { .. }) || column.len == row);
+        debug_assert!(matches!(field.shape, Shape::Repeated { .. }) || column.len == row);
         let first = next;
         while scratch.entries.get(next).is_some_and(|(of, ..)| *of == index) {
             next += 1;
         }
-        field
-            .write(column, slot, input, first..next, layout.read_defaults, scratch)
-            .map_err(|problem| problem.within(&field.name))?;
+        write_field(field, column, slot, input, first..next, scratch).map_err(|problem| problem.within(&field.name))?;
     }
     scratch.slots.truncate(base);
     scratch.entries.truncate(entries);
@@ -118,7 +118,7 @@ fn message(layout: &Layout, columns: &mut [Column], row: usize, input: &[u8], sc
 }
 
 /// Clears the other fields of the oneof.
-fn clear(layout: &Layout, oneof: u32, base: usize, scratch: &mut Scratch) {
+fn clear(layout: &Message, oneof: u32, base: usize, scratch: &mut Scratch) {
     for (index, field) in layout.fields.iter().enumerate() {
         if field.oneof == Some(oneof) {
             scratch.slots[base + index] = Slot::Nothing;
@@ -129,7 +129,7 @@ fn clear(layout: &Layout, oneof: u32, base: usize, scratch: &mut Scratch) {
 /// Handles one occurrence of a field.
 #[inline]
 fn read(
-    layout: &Layout,
+    layout: &Message,
     index: usize,
     wire_type: u8,
     wire: &mut Wire,
@@ -139,49 +139,34 @@ fn read(
 ) -> Parse<()> {
     let field = &layout.fields[index];
     match &field.shape {
-        layout::Shape::Single { kind, .. } => {
+        Shape::Single { kind, .. } => {
             let slot = one(kind, wire_type, wire)?;
             let before = scratch.slots[base + index];
             if let Some(oneof) = field.oneof {
                 clear(layout, oneof, base, scratch);
             }
-            scratch.slots[base + index] = match (kind, before, slot) {
-                (layout::Kind::Message(_) | layout::Kind::Timestamp, Slot::Span(from, to), Slot::Span(start, end)) => {
-                    // Checked by itself: otherwise the second part could complete a truncated first one.
-                    Wire::within(wire.input, from, to).whole()?;
-                    Wire::within(wire.input, start, end).whole()?;
-                    scratch.merged.push([&wire.input[from..to], &wire.input[start..end]].concat());
-                    Slot::Merged(scratch.merged.len() - 1)
-                }
-                (_, Slot::Merged(at), Slot::Span(start, end)) => {
-                    // Merged parts were checked before.
-                    Wire::within(wire.input, start, end).whole()?;
-                    scratch.merged[at].extend_from_slice(&wire.input[start..end]);
-                    Slot::Merged(at)
-                }
-                _ => slot,
-            };
+            scratch.slots[base + index] = merge(kind, before, slot, wire.input, scratch)?;
         }
-        layout::Shape::Repeated { kind } => {
+        Shape::Repeated { kind, .. } => {
             let Values::Array { offsets, items } = &mut column.values else { return Err(problem("no ARRAY")) };
             let from = offsets[offsets.len() - 1] as usize;
-            if wire_type == wire::SPAN
-                && let Some(width) = kind.packed_type()
-            {
+            let width = wire::type_of(kind);
+            // Numbers may be packed.
+            if wire_type == wire::SPAN && width != wire::SPAN {
                 let (start, end) = wire.span()?;
                 let mut packed = Wire::within(wire.input, start, end);
                 while !packed.is_empty() {
                     let index = items.len - from;
                     let value = packed.number(width)?;
-                    kind.number(items, value).map_err(|problem| problem.at_index(index))?;
+                    write_number(kind, items, value).map_err(|problem| problem.at_index(index))?;
                 }
                 return Ok(());
             }
             let slot = one(kind, wire_type, wire)?;
             let index = items.len - from;
-            kind.write(items, slot, wire.input, scratch).map_err(|problem| problem.at_index(index))?;
+            write(kind, items, slot, wire.input, scratch).map_err(|problem| problem.at_index(index))?;
         }
-        layout::Shape::Map { .. } => {
+        Shape::Map { .. } => {
             if wire_type != wire::SPAN {
                 return Err(wire::other_type(wire_type, wire::SPAN));
             }
@@ -192,10 +177,31 @@ fn read(
     Ok(())
 }
 
+/// The value of a field that comes again: the parts of a message are joined, any other value replaces the one before.
+#[inline(always)]
+fn merge(kind: &Kind, before: Slot, slot: Slot, input: &[u8], scratch: &mut Scratch) -> Parse<Slot> {
+    Ok(match (kind, before, slot) {
+        (Kind::Message(_) | Kind::Timestamp, Slot::Span(from, to), Slot::Span(start, end)) => {
+            // Checked by itself: otherwise the second part could complete a truncated first one.
+            Wire::within(input, from, to).whole()?;
+            Wire::within(input, start, end).whole()?;
+            scratch.merged.push([&input[from..to], &input[start..end]].concat());
+            Slot::Merged(scratch.merged.len() - 1)
+        }
+        (_, Slot::Merged(at), Slot::Span(start, end)) => {
+            // Merged parts were checked before.
+            Wire::within(input, start, end).whole()?;
+            scratch.merged[at].extend_from_slice(&input[start..end]);
+            Slot::Merged(at)
+        }
+        _ => slot,
+    })
+}
+
 /// Reads the next value of this kind.
 #[inline]
-fn one(kind: &layout::Kind, wire_type: u8, wire: &mut Wire) -> Parse<Slot> {
-    let expected = kind.wire_type();
+fn one(kind: &Kind, wire_type: u8, wire: &mut Wire) -> Parse<Slot> {
+    let expected = wire::type_of(kind);
     if wire_type != expected {
         return Err(wire::other_type(wire_type, expected));
     }
@@ -207,46 +213,45 @@ fn one(kind: &layout::Kind, wire_type: u8, wire: &mut Wire) -> Parse<Slot> {
     })
 }
 
-impl layout::Field {
-    /// Appends the value of a row.
-    #[inline]
-    fn write(
-        &self,
-        column: &mut Column,
-        slot: Slot,
-        input: &[u8],
-        entries: std::ops::Range<usize>,
-        read_defaults: bool,
-        scratch: &mut Scratch,
-    ) -> Parse<()> {
-        match &self.shape {
-            layout::Shape::Single { kind, presence, default } => match slot {
-                Slot::Nothing if *presence && !read_defaults => missing(column),
-                Slot::Nothing => kind.write_default(column, default, scratch),
-                slot => kind.write(column, slot, input, scratch),
-            },
-            layout::Shape::Repeated { .. } => {
-                let Values::Array { offsets, items } = &mut column.values else { return Err(problem("no ARRAY")) };
-                let none = items.len == offsets[offsets.len() - 1] as usize;
-                if none && !read_defaults && column.nullable {
-                    column.nulls(1);
-                    return Ok(());
-                }
-                offsets.push(items.len as i32);
-                column.valid();
-                Ok(())
+/// Appends the value of a row.
+#[inline]
+fn write_field(
+    field: &MessageField,
+    column: &mut Column,
+    slot: Slot,
+    input: &[u8],
+    entries: std::ops::Range<usize>,
+
+    scratch: &mut Scratch,
+) -> Parse<()> {
+    let read_defaults = scratch.read_defaults;
+    match &field.shape {
+        Shape::Single { kind, presence, default } => match slot {
+            Slot::Nothing if *presence && !read_defaults => missing(column),
+            Slot::Nothing => write_default(kind, column, default, scratch),
+            slot => write(kind, column, slot, input, scratch),
+        },
+        Shape::Repeated { .. } => {
+            let Values::Array { offsets, items } = &mut column.values else { return Err(problem("no ARRAY")) };
+            let none = items.len == offsets[offsets.len() - 1] as usize;
+            if none && !read_defaults && column.nullable {
+                column.nulls(1);
+                return Ok(());
             }
-            layout::Shape::Map { key, value } => {
-                if entries.is_empty() && !read_defaults && column.nullable {
-                    column.nulls(1);
-                    return Ok(());
-                }
-                let Values::Map { offsets, keys, values } = &mut column.values else { return Err(problem("no MAP")) };
-                map((key, value), keys, values, input, entries, scratch)?;
-                offsets.push(keys.len as i32);
-                column.valid();
-                Ok(())
+            offsets.push(items.len as i32);
+            column.valid();
+            Ok(())
+        }
+        Shape::Map { key, value } => {
+            if entries.is_empty() && !read_defaults && column.nullable {
+                column.nulls(1);
+                return Ok(());
             }
+            let Values::Map { offsets, keys, values } = &mut column.values else { return Err(problem("no MAP")) };
+            map((key, value), keys, values, input, entries, scratch)?;
+            offsets.push(keys.len as i32);
+            column.valid();
+            Ok(())
         }
     }
 }
@@ -261,7 +266,7 @@ fn missing(column: &mut Column) -> Parse<()> {
 
 /// The last of several equal keys wins.
 fn map(
-    (key, value): (&layout::Kind, &layout::Kind),
+    (key, value): (&Kind, &Kind),
     keys: &mut Column,
     values: &mut Column,
     input: &[u8],
@@ -278,20 +283,7 @@ fn map(
                 (1, wire_type) => pair.0 = one(key, wire_type, &mut wire).map_err(|problem| problem.within("key"))?,
                 (2, wire_type) => {
                     let slot = one(value, wire_type, &mut wire).map_err(|problem| problem.within("value"))?;
-                    pair.1 = match (value, pair.1, slot) {
-                        (layout::Kind::Message(_) | layout::Kind::Timestamp, Slot::Span(a, b), Slot::Span(c, d)) => {
-                            Wire::within(input, a, b).whole()?;
-                            Wire::within(input, c, d).whole()?;
-                            scratch.merged.push([&input[a..b], &input[c..d]].concat());
-                            Slot::Merged(scratch.merged.len() - 1)
-                        }
-                        (_, Slot::Merged(at), Slot::Span(c, d)) => {
-                            Wire::within(input, c, d).whole()?;
-                            scratch.merged[at].extend_from_slice(&input[c..d]);
-                            Slot::Merged(at)
-                        }
-                        (.., slot) => slot,
-                    };
+                    pair.1 = merge(value, pair.1, slot, input, scratch)?;
                 }
                 (number, wire_type) => wire.skip(number, wire_type)?,
             }
@@ -300,139 +292,167 @@ fn map(
     }
     let same = |(slot, _): &(Slot, Slot)| -> (u64, &[u8]) {
         match *slot {
-            Slot::Number(number) => (key.normal(number), &[]),
+            Slot::Number(number) => (normal(key, number), &[]),
             Slot::Span(start, end) => (0, &input[start..end]),
             Slot::Nothing | Slot::Merged(_) => (0, &[]),
         }
     };
     for (key_slot, value_slot) in last_of_each(&found, same) {
         match key_slot {
-            Slot::Nothing => key.write_default(keys, &Unset::Zero, scratch),
-            slot => key.write(keys, slot, input, scratch),
+            Slot::Nothing => write_default(key, keys, &Unset::Zero, scratch),
+            slot => write(key, keys, slot, input, scratch),
         }
         .map_err(|problem| problem.within("key"))?;
         match value_slot {
-            Slot::Nothing => value.write_default(values, &value.zero(), scratch),
-            slot => value.write(values, slot, input, scratch),
+            Slot::Nothing => write_default(value, values, &zero(value), scratch),
+            slot => write(value, values, slot, input, scratch),
         }
         .map_err(|problem| problem.within("value"))?;
     }
     Ok(())
 }
 
-impl layout::Kind {
-    /// Appends a value that is present.
-    #[inline]
-    fn write(&self, column: &mut Column, slot: Slot, input: &[u8], scratch: &mut Scratch) -> Parse<()> {
-        match slot {
-            Slot::Nothing => Err(problem("no value")),
-            Slot::Number(number) => self.number(column, number),
-            Slot::Span(start, end) => self.span(column, &input[start..end], scratch),
-            Slot::Merged(at) => {
-                let merged = std::mem::take(&mut scratch.merged[at]);
-                let written = self.span(column, &merged, scratch);
-                scratch.merged[at] = merged;
-                written
-            }
+/// Appends a value that is present.
+#[inline]
+fn write(kind: &Kind, column: &mut Column, slot: Slot, input: &[u8], scratch: &mut Scratch) -> Parse<()> {
+    match slot {
+        Slot::Nothing => Err(problem("no value")),
+        Slot::Number(number) => write_number(kind, column, number),
+        Slot::Span(start, end) => write_span(kind, column, &input[start..end], scratch),
+        Slot::Merged(at) => {
+            let merged = std::mem::take(&mut scratch.merged[at]);
+            let written = write_span(kind, column, &merged, scratch);
+            scratch.merged[at] = merged;
+            written
         }
     }
+}
 
-    #[inline]
-    fn number(&self, column: &mut Column, number: u64) -> Parse<()> {
-        use layout::Kind as K;
-        let whole = match self {
-            K::Double => match &mut column.values {
-                Values::Float64(values) => {
-                    values.push(f64::from_bits(number));
-                    column.valid();
-                    return Ok(());
-                }
-                _ => return Err(problem("a double")),
-            },
-            K::Float => {
-                let float = f32::from_bits(number as u32);
-                match &mut column.values {
-                    Values::Float32(values) => values.push(float),
-                    Values::Float64(values) => values.push(f64::from(float)),
-                    _ => return Err(problem("a float")),
-                }
+#[inline]
+fn write_number(kind: &Kind, column: &mut Column, number: u64) -> Parse<()> {
+    let whole = match kind {
+        Kind::Double => match &mut column.values {
+            Values::Float64(values) => {
+                values.push(f64::from_bits(number));
                 column.valid();
                 return Ok(());
             }
-            K::Bool => {
-                let Values::Boolean(bits) = &mut column.values else { return Err(problem("a bool")) };
-                bits.push(number != 0);
+            _ => return Err(problem("a double")),
+        },
+        Kind::Float => {
+            let float = f32::from_bits(number as u32);
+            match &mut column.values {
+                Values::Float32(values) => values.push(float),
+                Values::Float64(values) => values.push(f64::from(float)),
+                _ => return Err(problem("a float")),
+            }
+            column.valid();
+            return Ok(());
+        }
+        Kind::Bool => {
+            let Values::Boolean(bits) = &mut column.values else { return Err(problem("a bool")) };
+            bits.push(number != 0);
+            column.valid();
+            return Ok(());
+        }
+        Kind::Enum(Enum { by_number: names, .. }) => match &mut column.values {
+            Values::String(text) => {
+                let number = number as i32;
+                match names.binary_search_by_key(&number, |(number, _)| *number) {
+                    Ok(at) => text.bytes.extend_from_slice(names[at].1.as_bytes()),
+                    // An enum value of a newer schema.
+                    Err(_) => text.bytes.extend_from_slice(itoa::Buffer::new().format(number).as_bytes()),
+                }
+                text.end();
                 column.valid();
                 return Ok(());
             }
-            K::Enum(names) => match &mut column.values {
-                Values::String(text) => {
-                    let number = number as i32;
-                    match names.binary_search_by_key(&number, |(number, _)| *number) {
-                        Ok(at) => text.bytes.extend_from_slice(names[at].1.as_bytes()),
-                        // An enum value of a newer schema.
-                        Err(_) => text.bytes.extend_from_slice(itoa::Buffer::new().format(number).as_bytes()),
-                    }
-                    text.end();
-                    column.valid();
-                    return Ok(());
-                }
-                _ => i64::from(number as i32),
-            },
-            K::Uint64 | K::Fixed64 => {
-                i64::try_from(number).map_err(|_| problem(format!("{number} does not fit {}", column.ty)))?
-            }
-            K::Int64 | K::Sfixed64 => number as i64,
-            K::Int32 | K::Sfixed32 => i64::from(number as i32),
-            K::Uint32 | K::Fixed32 => i64::from(number as u32),
-            K::Sint32 => i64::from(wire::unzigzag(u64::from(number as u32)) as i32),
-            K::Sint64 => wire::unzigzag(number),
-            K::String | K::Bytes | K::Message(_) | K::Timestamp => return Err(problem("a number")),
-        };
-        let fits = match &mut column.values {
-            Values::Int64(values) => {
-                values.push(whole);
-                true
-            }
-            Values::Int32(values) => i32::try_from(whole).map(|value| values.push(value)).is_ok(),
-            Values::Int16(values) => i16::try_from(whole).map(|value| values.push(value)).is_ok(),
-            Values::Int8(values) => i8::try_from(whole).map(|value| values.push(value)).is_ok(),
-            _ => false,
-        };
-        if !fits {
-            return Err(problem(format!("{whole} does not fit {}", column.ty)));
+            _ => i64::from(number as i32),
+        },
+        Kind::Uint64 | Kind::Fixed64 => {
+            i64::try_from(number).map_err(|_| problem(format!("{number} does not fit {}", column.ty)))?
         }
-        column.valid();
-        Ok(())
+        Kind::Int64 | Kind::Sfixed64 => number as i64,
+        Kind::Int32 | Kind::Sfixed32 => i64::from(number as i32),
+        Kind::Uint32 | Kind::Fixed32 => i64::from(number as u32),
+        Kind::Sint32 => i64::from(wire::unzigzag(u64::from(number as u32)) as i32),
+        Kind::Sint64 => wire::unzigzag(number),
+        Kind::String | Kind::Bytes | Kind::Message(_) | Kind::Timestamp => return Err(problem("a number")),
+    };
+    let fits = match &mut column.values {
+        Values::Int64(values) => {
+            values.push(whole);
+            true
+        }
+        Values::Int32(values) => i32::try_from(whole).map(|value| values.push(value)).is_ok(),
+        Values::Int16(values) => i16::try_from(whole).map(|value| values.push(value)).is_ok(),
+        Values::Int8(values) => i8::try_from(whole).map(|value| values.push(value)).is_ok(),
+        _ => false,
+    };
+    if !fits {
+        return Err(problem(format!("{whole} does not fit {}", column.ty)));
     }
+    column.valid();
+    Ok(())
+}
 
-    #[inline]
-    fn span(&self, column: &mut Column, bytes: &[u8], scratch: &mut Scratch) -> Parse<()> {
-        match (self, &mut column.values) {
-            (layout::Kind::String, Values::String(text)) => {
-                std::str::from_utf8(bytes).map_err(|e| problem(format!("expected UTF-8: {e}")))?;
-                text.push(bytes);
-            }
-            (layout::Kind::Bytes, Values::Bytes(var)) => var.push(bytes),
-            (layout::Kind::Message(layout), Values::Row { fields, owed, .. }) => {
-                pay_nulls(fields, owed);
-                message(layout, fields, column.len, bytes, scratch)?;
-            }
-            (layout::Kind::Timestamp, Values::Timestamp { values, unit }) => values.push(timestamp(bytes, *unit)?),
-            _ => return Err(problem(format!("cannot be in a column of {}", column.ty))),
+#[inline]
+fn write_span(kind: &Kind, column: &mut Column, bytes: &[u8], scratch: &mut Scratch) -> Parse<()> {
+    match (kind, &mut column.values) {
+        (Kind::String, Values::String(text)) => {
+            std::str::from_utf8(bytes).map_err(|e| problem(format!("expected UTF-8: {e}")))?;
+            text.push(bytes);
         }
-        column.valid();
-        Ok(())
+        (Kind::Bytes, Values::Bytes(var)) => var.push(bytes),
+        (Kind::Message(layout), Values::Row { fields, owed, .. }) => {
+            pay_nulls(fields, owed);
+            message(layout, fields, column.len, bytes, scratch)?;
+        }
+        (Kind::Timestamp, Values::Timestamp { values, unit }) => values.push(timestamp(bytes, *unit)?),
+        _ => return Err(problem(format!("cannot be in a column of {}", column.ty))),
     }
+    column.valid();
+    Ok(())
+}
 
-    /// Appends the default of a missing field.
-    fn write_default(&self, column: &mut Column, default: &Unset, scratch: &mut Scratch) -> Parse<()> {
-        match default {
-            Unset::Bytes(bytes) => self.span(column, bytes, scratch),
-            Unset::Zero if self.wire_type() == wire::SPAN => self.span(column, &[], scratch),
-            Unset::Zero => self.number(column, 0),
-            default => self.number(column, self.bits(default)),
+/// Appends the default of a missing field.
+fn write_default(kind: &Kind, column: &mut Column, default: &Unset, scratch: &mut Scratch) -> Parse<()> {
+    match default {
+        Unset::Bytes(bytes) => write_span(kind, column, bytes, scratch),
+        Unset::Zero if wire::type_of(kind) == wire::SPAN => write_span(kind, column, &[], scratch),
+        Unset::Zero => write_number(kind, column, 0),
+        default => write_number(kind, column, bits(kind, default)),
+    }
+}
+
+/// The same number for equal values.
+const fn normal(kind: &Kind, number: u64) -> u64 {
+    match kind {
+        Kind::Bool => (number != 0) as u64,
+        Kind::Int32 | Kind::Uint32 | Kind::Sint32 => number as u32 as u64,
+        _ => number,
+    }
+}
+
+/// The value for a missing value of a MAP entry: for an enum its first one.
+fn zero(kind: &Kind) -> Unset {
+    match kind {
+        Kind::Enum(Enum { by_number: names, .. }) if !names.iter().any(|(number, _)| *number == 0) => {
+            Unset::Int(names.first().map_or(0, |(number, _)| i64::from(*number)))
         }
+        _ => Unset::Zero,
+    }
+}
+
+/// A default, encoded as on the wire.
+fn bits(kind: &Kind, default: &Unset) -> u64 {
+    match (kind, default) {
+        (Kind::Float, Unset::Float(value)) => u64::from((*value as f32).to_bits()),
+        (_, Unset::Float(value)) => value.to_bits(),
+        (Kind::Sint32 | Kind::Sint64, Unset::Int(value)) => wire::zigzag(*value),
+        (_, Unset::Int(value)) => *value as u64,
+        (_, Unset::Uint(value)) => *value,
+        (_, Unset::Zero | Unset::Bytes(_)) => 0,
     }
 }
 

@@ -114,7 +114,7 @@ impl Writer<'_> {
             Kind::Float | Kind::Fixed32 | Kind::Sfixed32 => out.extend_from_slice(&[0; 4]),
             Kind::String => write_span(out, self.null_string.as_bytes()),
             Kind::Enum(values) => {
-                let first = values.first().map_or(0, |(number, _)| *number);
+                let first = values.declared.first().map_or(0, |(number, _)| *number);
                 wire::write_varint(out, i64::from(first) as u64);
             }
             _ => out.push(0),
@@ -131,7 +131,7 @@ impl Writer<'_> {
             (Kind::String, Values::String(v)) => write_span(out, v.value(row).as_bytes()),
             (Kind::Bytes, Values::Bytes(v)) => write_span(out, v.value(row)),
             (Kind::Enum(values), Values::String(v)) => {
-                wire::write_varint(out, i64::from(number_of(values, v.value(row))?) as u64);
+                wire::write_varint(out, i64::from(number_of(&values.declared, v.value(row))?) as u64);
             }
             (Kind::Message(message), Values::Row(views)) => {
                 return spanned(out, |out| self.message(message, views, row, out));
@@ -205,13 +205,7 @@ fn timestamp(ticks: i64, unit: Unit, out: &mut Vec<u8>) {
 }
 
 fn tag(number: u32, kind: &Kind, out: &mut Vec<u8>) {
-    let wire_type = match kind {
-        Kind::Double | Kind::Fixed64 | Kind::Sfixed64 => wire::FIXED64,
-        Kind::Float | Kind::Fixed32 | Kind::Sfixed32 => wire::FIXED32,
-        Kind::String | Kind::Bytes | Kind::Message(_) | Kind::Timestamp => wire::SPAN,
-        _ => wire::VARINT,
-    };
-    write_tag(number, wire_type, out);
+    write_tag(number, wire::type_of(kind), out);
 }
 
 fn write_tag(number: u32, wire_type: u8, out: &mut Vec<u8>) {

@@ -3,6 +3,7 @@
 use crate::format::records::{Parse, Problem, problem};
 use crate::format::varint;
 pub(crate) use crate::format::varint::{unzigzag, write as write_varint, zigzag};
+use ef_proto::connector::protobuf::Kind;
 
 pub const VARINT: u8 = 0;
 pub const FIXED64: u8 = 1;
@@ -10,6 +11,17 @@ pub const SPAN: u8 = 2;
 const GROUP: u8 = 3;
 const GROUP_END: u8 = 4;
 pub const FIXED32: u8 = 5;
+
+/// The wire type of one value of this kind.
+#[inline(always)]
+pub const fn type_of(kind: &Kind) -> u8 {
+    match kind {
+        Kind::Double | Kind::Fixed64 | Kind::Sfixed64 => FIXED64,
+        Kind::Float | Kind::Fixed32 | Kind::Sfixed32 => FIXED32,
+        Kind::String | Kind::Bytes | Kind::Message(_) | Kind::Timestamp => SPAN,
+        _ => VARINT,
+    }
+}
 
 /// Largest depth of groups that are skipped.
 const GROUPS_MAX: usize = 100;
