@@ -8,7 +8,7 @@ mod receive;
 mod words;
 
 use super::inbox::{Action, Event, Inbox};
-use super::link::{Dialler, Link, Trouble, at, read_some, write_some};
+use super::link::{Dialler, Link, Trouble, at};
 use super::log::Log;
 use super::log::record::{Chunk, Outstanding};
 use super::packet;
@@ -168,12 +168,6 @@ impl Drop for Ingest {
     }
 }
 
-/// Why a connection ended.
-enum End {
-    Stopped,
-    Trouble(Trouble),
-}
-
 struct Connection {
     name: String,
     dialler: Dialler,
@@ -235,10 +229,8 @@ impl Connection {
                     if self.now_ms() - since >= GOOD_MS {
                         failures = 0;
                     }
-                    match end {
-                        End::Stopped => return,
-                        End::Trouble(trouble) => trouble,
-                    }
+                    let Err(trouble) = end else { return };
+                    trouble
                 }
             };
             Counters::add(&self.shared.counters.troubles, 1);
@@ -279,73 +271,36 @@ impl Connection {
         }
     }
 
-    async fn serve(&mut self, link: Link) -> End {
-        let Link { mut reading, mut writing, mut input, ack, keep_alive } = link;
+    /// Receives until the connection fails. Ok: the slot was stopped.
+    async fn serve(&mut self, mut link: Link) -> std::result::Result<(), Trouble> {
         self.skip = 0;
-        let mut out: Vec<u8> = Vec::new();
-        let mut sent = 0;
-        let mut subscribe = self.greet(&ack);
-        let mut heard = Instant::now();
-        let mut timer = tokio::time::interval(keep_alive / 2);
-        timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        timer.reset();
-        let mut unflushed = false;
+        let mut subscribe = self.greet(&link.ack);
         let mut leave_by = None;
         loop {
-            match self.parse(&mut input) {
-                Ok(()) => {}
-                Err(trouble) => return End::Trouble(trouble),
-            }
+            self.parse(&mut link.input)?;
             self.hand_over();
             // Also needed without a new record: an acknowledgement that was lost is sent again.
-            self.acknowledge(self.safe(), &mut out);
+            self.acknowledge(self.safe(), &mut link.out);
             if !self.inbox.hold() {
-                out.extend(subscribe.take().into_iter().flatten());
+                link.out.extend(subscribe.take().into_iter().flatten());
             }
-            self.shed_old_filters(&mut out);
+            self.shed_old_filters(&mut link.out);
             if self.shared.is_stopped() {
                 // Received messages are written and acknowledged first: otherwise the broker would send them again.
                 let by = *leave_by.get_or_insert_with(|| Instant::now() + LEAVE);
                 if self.is_written() || Instant::now() >= by {
-                    self.say_goodbye(&out[sent..], &mut reading, &mut writing).await;
-                    return End::Stopped;
+                    self.say_goodbye(link).await;
+                    return Ok(());
                 }
             }
             let open = self.is_open();
-            if sent == out.len() {
-                out.clear();
-                sent = 0;
-            }
             let wake = self.shared.clone();
             tokio::select! {
                 () = wake.wake.notified() => {}
                 () = at(leave_by) => {}
-                Some(report) = self.reports.recv() => {
-                    if let Err(trouble) = self.on_report(report) {
-                        return End::Trouble(trouble);
-                    }
-                }
-                read = read_some(&mut reading, &mut input), if open => match read {
-                    Ok(0) => return End::Trouble(Trouble::Passing(format!("{}: the broker has hung up", self.place()))),
-                    Ok(_) => heard = Instant::now(),
-                    Err(error) => return End::Trouble(Trouble::Passing(format!("{}: {error}", self.place()))),
-                },
-                written = write_some(&mut writing, &out[sent..]), if sent < out.len() || unflushed => match written {
-                    Ok(bytes) => {
-                        unflushed = bytes > 0;
-                        sent += bytes;
-                    }
-                    Err(error) => return End::Trouble(Trouble::Passing(format!("{}: {error}", self.place()))),
-                },
-                _ = timer.tick() => {
-                    // Without reading, a closed connection is not noticed.
-                    if !open {
-                        heard = Instant::now();
-                    } else if heard.elapsed() > keep_alive.mul_f32(1.5) {
-                        let words = format!("{}: nothing heard for {} s", self.place(), heard.elapsed().as_secs());
-                        return End::Trouble(Trouble::Passing(words));
-                    }
-                    out.extend_from_slice(&packet::PINGREQ);
+                Some(report) = self.reports.recv() => self.on_report(report)?,
+                exchanged = link.exchange(open) => {
+                    exchanged.map_err(|why| Trouble::Passing(format!("{}: {why}", self.place())))?;
                 }
             }
         }

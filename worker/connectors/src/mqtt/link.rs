@@ -1,4 +1,5 @@
-//! A connection to a broker after TCP, TLS and CONNECT. The caller reads and writes the packets.
+//! A connection to a broker after TCP, TLS and CONNECT. It moves bytes and sends pings; the caller
+//! parses and writes all other packets.
 
 use super::packet::{self, ConnAck, Connect, Frame, PACKET_BYTES, Packet};
 use super::reason;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
-use tokio::time::Instant;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -32,8 +33,53 @@ pub struct Link {
     pub writing: WriteHalf<Box<dyn Stream>>,
     /// Bytes that arrived after the CONNACK.
     pub input: BytesMut,
+    /// Packets for the broker, of which the first `sent` bytes are written.
+    pub out: Vec<u8>,
+    sent: usize,
+    /// TLS may still hold written bytes.
+    unflushed: bool,
     pub ack: ConnAck,
-    pub keep_alive: Duration,
+    keep_alive: Duration,
+    heard: Instant,
+    pings: Interval,
+}
+
+impl Link {
+    pub fn unsent(&self) -> &[u8] {
+        &self.out[self.sent..]
+    }
+
+    /// Reads, writes or adds a ping, whichever is possible first. It may be cancelled. Err: why the connection is lost.
+    pub async fn exchange(&mut self, reads: bool) -> std::result::Result<(), String> {
+        if self.sent == self.out.len() {
+            self.out.clear();
+            self.sent = 0;
+        }
+        let unsent = &self.out[self.sent..];
+        tokio::select! {
+            read = read_some(&mut self.reading, &mut self.input), if reads => {
+                if read.map_err(|error| error.to_string())? == 0 {
+                    return Err("the broker has hung up".into());
+                }
+                self.heard = Instant::now();
+            }
+            written = write_some(&mut self.writing, unsent), if !unsent.is_empty() || self.unflushed => {
+                let bytes = written.map_err(|error| error.to_string())?;
+                self.unflushed = bytes > 0;
+                self.sent += bytes;
+            }
+            _ = self.pings.tick() => {
+                // Without reading, a closed connection is not noticed.
+                if !reads {
+                    self.heard = Instant::now();
+                } else if self.heard.elapsed() > self.keep_alive.mul_f32(1.5) {
+                    return Err(format!("nothing heard for {} s", self.heard.elapsed().as_secs()));
+                }
+                self.out.extend_from_slice(&packet::PINGREQ);
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Why a connection failed.
@@ -76,7 +122,7 @@ pub async fn read_some(reading: &mut (impl AsyncReadExt + Unpin), input: &mut By
 }
 
 /// Writes, and returns the number of bytes. Without bytes, flushes what TLS has buffered.
-pub async fn write_some(writing: &mut (impl AsyncWriteExt + Unpin), bytes: &[u8]) -> io::Result<usize> {
+async fn write_some(writing: &mut (impl AsyncWriteExt + Unpin), bytes: &[u8]) -> io::Result<usize> {
     if bytes.is_empty() { writing.flush().await.map(|()| 0) } else { writing.write(bytes).await }
 }
 
@@ -240,7 +286,10 @@ impl Dialler {
         let seconds = ack.keep_alive.map(u64::from).unwrap_or(connection.keep_alive_ms / 1_000);
         let keep_alive = Duration::from_secs(if seconds == 0 { 65_535 } else { seconds });
         let (reading, writing) = tokio::io::split(stream);
-        Ok(Link { reading, writing, input, ack, keep_alive })
+        let heard = Instant::now();
+        let mut pings = interval_at(heard + keep_alive / 2, keep_alive / 2);
+        pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Ok(Link { reading, writing, input, out: Vec::new(), sent: 0, unflushed: false, ack, keep_alive, heard, pings })
     }
 }
 

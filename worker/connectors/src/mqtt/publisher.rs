@@ -2,7 +2,7 @@
 //! reconnects without end; the task decides how long it waits.
 
 use super::identity::Identity;
-use super::link::{Dialler, Link, Trouble, at, read_some, write_some};
+use super::link::{Dialler, Link, Trouble, at};
 use super::outbox::{Action, Event, Message, Outbox};
 use super::packet::{self, Ack, Frame, PACKET_BYTES, Packet};
 use super::reason;
@@ -235,7 +235,7 @@ impl Publisher {
                 }
                 Ok(link) => {
                     let since = Instant::now();
-                    let Some(trouble) = self.serve(link).await else { return };
+                    let Err(trouble) = self.serve(link).await else { return };
                     if since.elapsed() > Duration::from_secs(10) {
                         failures = 0;
                     }
@@ -277,15 +277,15 @@ impl Publisher {
         let _ = tokio::time::timeout(GOODBYE, writing.shutdown()).await;
     }
 
-    /// Sends and receives until the connection fails. None: the sink was dropped.
-    async fn serve(&mut self, link: Link) -> Option<Trouble> {
-        let Link { mut reading, mut writing, mut input, ack, keep_alive } = link;
+    /// Sends and receives until the connection fails. Ok: the sink was dropped.
+    async fn serve(&mut self, mut link: Link) -> std::result::Result<(), Trouble> {
+        let ack = &link.ack;
         if ack.max_qos.is_some_and(|most| most < self.qos) {
             let most = ack.max_qos.unwrap_or(0);
-            return Some(Trouble::Lasting(format!("the broker offers QoS {most} at most, 'qos' is {}", self.qos)));
+            return Err(Trouble::Lasting(format!("the broker offers QoS {most} at most, 'qos' is {}", self.qos)));
         }
         if self.retain && !ack.retain_available {
-            return Some(Trouble::Lasting("the broker retains no messages, 'sink.retain' is 'true'".into()));
+            return Err(Trouble::Lasting("the broker retains no messages, 'sink.retain' is 'true'".into()));
         }
         self.welcome = true;
         lock(&self.outgoing.state).trouble = None;
@@ -294,64 +294,34 @@ impl Publisher {
         self.packet_max = ack.max_packet.map_or(usize::MAX, |max| max as usize);
         let max = ack.receive_max.unwrap_or(u16::MAX).min(self.dialler.connection.inflight);
         tracing::info!("{}: connected", self.name);
-        let (mut out, mut sent, mut unflushed) = (Vec::new(), 0, false);
         self.again_at = None;
         let connected = self.outbox.step(Event::Connected { session: ack.session_present, max });
-        self.carry_out(connected, &mut out);
-        let mut heard = Instant::now();
-        let mut timer = tokio::time::interval(keep_alive / 2);
-        timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        timer.reset();
+        self.carry_out(connected, &mut link.out);
         let outgoing = self.outgoing.clone();
         loop {
-            if let Err(trouble) = self.parse(&mut input, &mut out) {
-                return Some(trouble);
-            }
-            if out.len() - sent < OUT_BYTES {
-                self.take(&mut out);
-            }
-            if sent == out.len() {
-                out.clear();
-                sent = 0;
+            self.parse(&mut link.input, &mut link.out)?;
+            if link.unsent().len() < OUT_BYTES {
+                self.take(&mut link.out);
             }
             tokio::select! {
                 () = outgoing.wake.notified() => {
                     if outgoing.is_stopped() {
                         // Messages that are still in the outbox will not be sent again in this session.
-                        let last = packet::disconnect(self.dialler.connection.version, true);
+                        let last = [link.unsent(), &packet::disconnect(self.dialler.connection.version, true)].concat();
                         let goodbye = async {
-                            writing.write_all(&out[sent..]).await?;
-                            writing.write_all(&last).await?;
-                            writing.shutdown().await
+                            link.writing.write_all(&last).await?;
+                            link.writing.shutdown().await
                         };
                         let _ = tokio::time::timeout(GOODBYE, goodbye).await;
-                        return None;
+                        return Ok(());
                     }
                 }
                 () = at(self.again_at) => {
                     self.again_at = None;
                     let actions = self.outbox.step(Event::Again);
-                    self.carry_out(actions, &mut out);
+                    self.carry_out(actions, &mut link.out);
                 }
-                read = read_some(&mut reading, &mut input) => match read {
-                    Ok(0) => return Some(Trouble::Passing("the broker has hung up".into())),
-                    Ok(_) => heard = Instant::now(),
-                    Err(error) => return Some(Trouble::Passing(error.to_string())),
-                },
-                written = write_some(&mut writing, &out[sent..]), if sent < out.len() || unflushed => match written {
-                    Ok(bytes) => {
-                        unflushed = bytes > 0;
-                        sent += bytes;
-                    }
-                    Err(error) => return Some(Trouble::Passing(error.to_string())),
-                },
-                _ = timer.tick() => {
-                    if heard.elapsed() > keep_alive.mul_f32(1.5) {
-                        let words = format!("nothing heard for {} s", heard.elapsed().as_secs());
-                        return Some(Trouble::Passing(words));
-                    }
-                    out.extend_from_slice(&packet::PINGREQ);
-                }
+                exchanged = link.exchange(true) => exchanged.map_err(Trouble::Passing)?,
             }
         }
     }

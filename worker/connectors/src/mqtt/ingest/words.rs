@@ -3,11 +3,11 @@
 
 use super::{Connection, FILTER_ID, GOODBYE, SUBSCRIBE_ID, Subscription, UNSUBSCRIBE_ID};
 use crate::mqtt::inbox::Event;
-use crate::mqtt::link::read_some;
+use crate::mqtt::link::{Link, read_some};
 use crate::mqtt::packet::{self, ConnAck};
 use bytes::BytesMut;
 use ef_proto::connector::MqttVersion;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 
 impl Connection {
     /// The first packets of a connection, as soon as [`Inbox::hold`] allows them.
@@ -87,15 +87,10 @@ impl Connection {
 
     /// Closes the connection after the broker has read everything: closing a socket with unread input resets it, and
     /// the last packets are lost.
-    pub(super) async fn say_goodbye(
-        &self,
-        rest: &[u8],
-        reading: &mut (impl AsyncReadExt + Unpin),
-        writing: &mut (impl AsyncWriteExt + Unpin),
-    ) {
+    pub(super) async fn say_goodbye(&self, mut link: Link) {
         let version = self.dialler.connection.version;
         let forget = self.shared.is_forgotten();
-        let mut last = rest.to_vec();
+        let mut last = link.unsent().to_vec();
         let Subscription { filters, new_filters, .. } = &self.subscription;
         let gone: &[String] = match (forget, version) {
             // Sessions of 3.1.1 do not expire by themselves. Without subscriptions they get no messages.
@@ -109,10 +104,10 @@ impl Connection {
         }
         last.extend_from_slice(&packet::disconnect(version, forget));
         let goodbye = async {
-            writing.write_all(&last).await?;
-            writing.shutdown().await?;
+            link.writing.write_all(&last).await?;
+            link.writing.shutdown().await?;
             let mut unread = BytesMut::new();
-            while read_some(reading, &mut unread).await? > 0 {
+            while read_some(&mut link.reading, &mut unread).await? > 0 {
                 unread.clear();
             }
             std::io::Result::Ok(())
