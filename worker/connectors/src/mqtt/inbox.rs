@@ -94,16 +94,13 @@ impl Inbox {
             return Action::Known;
         }
         self.next += 1;
-        match qos {
-            0 => {}
-            1 => self.owed.push_back((self.next, Ack::Puback, pkid)),
-            _ => self.owed.push_back((self.next, Ack::Pubrec, pkid)),
-        }
+        self.owe(qos, pkid);
         Action::Record
     }
 
     /// The broker has sent a message once for each matching filter. This copy is acknowledged and dropped.
-    pub fn copy(&mut self, qos: u8, pkid: u16) {
+    #[inline]
+    pub fn owe(&mut self, qos: u8, pkid: u16) {
         match qos {
             0 => {}
             1 => self.owed.push_back((self.next, Ack::Puback, pkid)),

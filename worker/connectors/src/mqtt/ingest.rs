@@ -12,7 +12,7 @@ use super::link::{Dialler, Link, Trouble, at};
 use super::log::Log;
 use super::log::record::{Chunk, Outstanding};
 use super::packet;
-use super::shared::{Counters, Held, Shared};
+use super::shared::{Held, Shared};
 use super::writer::{self, Report, Work};
 use crate::Clock;
 use crate::error::{Code, Context, Error, Result};
@@ -26,6 +26,7 @@ use ef_proto::rpc::ObstacleKind;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::hash::{BuildHasher, RandomState};
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -160,7 +161,7 @@ impl Ingest {
 impl Drop for Ingest {
     fn drop(&mut self) {
         // Keeps an earlier request to forget the session.
-        self.shared.stop(self.shared.is_forgotten());
+        self.shared.stop(self.shared.forgotten.get());
         self.work = None;
         for thread in self.threads.drain(..).rev() {
             let _ = thread.join();
@@ -213,7 +214,7 @@ impl Connection {
         // The seed is not the job's name, because the devices of a fleet run jobs with the same name.
         let mut chance = SmallRng::seed_from_u64(RandomState::new().hash_one(0));
         let (mut attempt, mut failures) = (0, 0u32);
-        while !self.shared.is_stopped() {
+        while !self.shared.stopped.get() {
             let shared = self.shared.clone();
             let dialled = tokio::select! {
                 dialled = self.dialler.dial(attempt, false) => dialled,
@@ -222,7 +223,6 @@ impl Connection {
             let trouble = match dialled {
                 Err(trouble) => trouble,
                 Ok(link) => {
-                    Counters::add(&self.shared.counters.connections, 1);
                     let since = self.now_ms();
                     let end = self.serve(link).await;
                     self.inbox.step(Event::Disconnected);
@@ -233,7 +233,7 @@ impl Connection {
                     trouble
                 }
             };
-            Counters::add(&self.shared.counters.troubles, 1);
+            self.shared.troubles.fetch_add(1, Ordering::Relaxed);
             if let (Trouble::Lasting(words), false) = (&trouble, self.welcome) {
                 self.shared.fail(Error::invalid(format!("{}: {words}", self.name)));
                 return;
@@ -260,11 +260,11 @@ impl Connection {
         tokio::pin!(until);
         loop {
             self.hand_over();
-            if self.shared.is_stopped() && self.is_written() {
+            if self.shared.stopped.get() && self.is_written() {
                 return true;
             }
             tokio::select! {
-                () = &mut until => return self.shared.is_stopped(),
+                () = &mut until => return self.shared.stopped.get(),
                 () = shared.wake.notified() => {}
                 Some(report) = self.reports.recv() => drop(self.on_report(report)),
             }
@@ -285,7 +285,7 @@ impl Connection {
                 link.out.extend(subscribe.take().into_iter().flatten());
             }
             self.shed_old_filters(&mut link.out);
-            if self.shared.is_stopped() {
+            if self.shared.stopped.get() {
                 // Received messages are written and acknowledged first: otherwise the broker would send them again.
                 let by = *leave_by.get_or_insert_with(|| Instant::now() + LEAVE);
                 if self.is_written() || Instant::now() >= by {
@@ -330,14 +330,14 @@ impl Connection {
 
     /// Whether more messages can be received.
     fn is_open(&self) -> bool {
-        let ends = self.shared.is_paused() || self.shared.is_stopped();
+        let ends = self.shared.paused.get() || self.shared.stopped.get();
         !ends && self.chunk.len() < CHUNK_BYTES && (self.work.is_some() || !self.shared.ring_is_full())
     }
 
     /// Hands the open chunk to the writer, if it is idle, or to the task.
     fn hand_over(&mut self) {
-        if self.shared.is_paused() && self.is_written() {
-            self.shared.settled();
+        if self.shared.paused.get() && self.is_written() {
+            self.shared.settled.set(true);
         }
         if self.chunk.is_empty() || self.writing {
             return;
@@ -388,7 +388,7 @@ impl Connection {
                         self.name
                     );
                 }
-                Counters::add(&self.shared.counters.lost, lost);
+                self.shared.lost.fetch_add(lost, Ordering::Relaxed);
                 self.chunk = Chunk::new(next, 0);
                 self.inbox.step(Event::Rewound { next, outstanding });
                 Err(Trouble::Passing("the ingest log cannot be written".into()))
@@ -399,7 +399,7 @@ impl Connection {
 
 /// Returns when the slot is stopped. Other wake-ups are handled when there is a connection.
 async fn stopped(shared: &Shared) {
-    while !shared.is_stopped() {
+    while !shared.stopped.get() {
         shared.wake.notified().await;
     }
 }

@@ -47,7 +47,7 @@ pub enum Action {
     Release { pkid: u16 },
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Outbox {
     qos: u8,
     waiting: VecDeque<Message>,
@@ -77,19 +77,7 @@ struct Sent {
 
 impl Outbox {
     pub fn new(qos: u8) -> Outbox {
-        Outbox {
-            qos,
-            waiting: VecDeque::new(),
-            declined: BTreeMap::new(),
-            sent: BTreeMap::new(),
-            by_id: BTreeMap::new(),
-            again: VecDeque::new(),
-            dup: false,
-            order: 0,
-            last_id: 0,
-            max: 0,
-            bytes: 0,
-        }
+        Outbox { qos, ..Outbox::default() }
     }
 
     pub fn bytes(&self) -> usize {

@@ -207,14 +207,8 @@ pub fn read<'a>(version: MqttVersion, frame: Frame, body: &'a [u8]) -> Read<Pack
     Ok(match frame.first >> 4 {
         2 => Packet::ConnAck(connack(&mut bytes, five)?),
         3 => Packet::Publish(publish(version, frame.first, body)?),
-        4 => {
-            let (pkid, reason) = (bytes.pkid()?, reason(&mut bytes)?);
-            Packet::PubAck { pkid, reason }
-        }
-        5 => {
-            let (pkid, reason) = (bytes.pkid()?, reason(&mut bytes)?);
-            Packet::PubRec { pkid, reason }
-        }
+        4 => Packet::PubAck { pkid: bytes.pkid()?, reason: reason(&mut bytes)? },
+        5 => Packet::PubRec { pkid: bytes.pkid()?, reason: reason(&mut bytes)? },
         6 => Packet::PubRel { pkid: bytes.pkid()? },
         7 => Packet::PubComp { pkid: bytes.pkid()? },
         9 => {

@@ -44,39 +44,35 @@ pub struct Shared {
     /// Records below this number are in a completed checkpoint.
     covered: AtomicU64,
     /// A checkpoint of this deployment has completed.
-    completed: AtomicBool,
+    pub completed: Flag,
     /// The session has no filters of earlier versions of the job any more.
-    unsubscribed: AtomicBool,
+    pub unsubscribed: Flag,
     /// The log is full, and needs a checkpoint.
-    short: AtomicBool,
+    pub short: Flag,
     /// The connection does not read any more.
-    paused: AtomicBool,
+    pub paused: Flag,
     /// All messages that were received before the pause are durable.
-    settled: AtomicBool,
-    stopped: AtomicBool,
+    pub settled: Flag,
+    pub stopped: Flag,
     /// The broker is to delete the session when the connection ends.
-    forgotten: AtomicBool,
-    pub counters: Counters,
-}
-
-/// Counters of the slot. Each event is logged as well.
-#[derive(Debug, Default)]
-pub struct Counters {
-    pub connections: AtomicU64,
+    pub forgotten: Flag,
     /// Failed and lost connections.
     pub troubles: AtomicU64,
-    pub messages: AtomicU64,
-    pub syncs: AtomicU64,
-    pub log_failures: AtomicU64,
-    pub log_full: AtomicU64,
     /// QoS 0 messages lost because the log could not be written.
     pub lost: AtomicU64,
-    pub oversize: AtomicU64,
 }
 
-impl Counters {
-    pub fn add(counter: &AtomicU64, n: u64) {
-        counter.fetch_add(n, Ordering::Relaxed);
+/// A fact that one thread sets and others read.
+#[derive(Debug, Default)]
+pub struct Flag(AtomicBool);
+
+impl Flag {
+    pub fn set(&self, value: bool) {
+        self.0.store(value, Ordering::Release);
+    }
+
+    pub fn get(&self) -> bool {
+        self.0.load(Ordering::Acquire)
     }
 }
 
@@ -162,20 +158,8 @@ impl Shared {
     /// A checkpoint has completed.
     pub fn cover(&self, end: u64) {
         self.covered.fetch_max(end, Ordering::AcqRel);
-        self.completed.store(true, Ordering::Release);
+        self.completed.set(true);
         self.wake.notify_one();
-    }
-
-    pub fn has_completed(&self) -> bool {
-        self.completed.load(Ordering::Acquire)
-    }
-
-    pub fn unsubscribed(&self) {
-        self.unsubscribed.store(true, Ordering::Release);
-    }
-
-    pub fn is_unsubscribed(&self) -> bool {
-        self.unsubscribed.load(Ordering::Acquire)
     }
 
     /// The first record that is not durable.
@@ -184,53 +168,24 @@ impl Shared {
     }
 
     pub fn pause(&self) {
-        self.paused.store(true, Ordering::Release);
+        self.paused.set(true);
         self.wake.notify_one();
-    }
-
-    pub fn is_paused(&self) -> bool {
-        self.paused.load(Ordering::Acquire)
-    }
-
-    pub fn settled(&self) {
-        self.settled.store(true, Ordering::Release);
-    }
-
-    pub fn is_settled(&self) -> bool {
-        self.settled.load(Ordering::Acquire)
-    }
-
-    /// Sets whether the log waits for space.
-    pub fn set_short(&self, short: bool) {
-        self.short.store(short, Ordering::Release);
-    }
-
-    pub fn is_short(&self) -> bool {
-        self.short.load(Ordering::Acquire)
     }
 
     /// Blocks until the floor is above `floor`, the slot is stopped, or a short time has passed.
     pub fn wait_for_room(&self, floor: u64) {
         let state = lock(&self.state);
-        if self.floor() <= floor && !self.is_stopped() {
+        if self.floor() <= floor && !self.stopped.get() {
             let _ = self.room.wait_timeout(state, Duration::from_millis(200));
         }
     }
 
     /// `forget`: the session will never be resumed.
     pub fn stop(&self, forget: bool) {
-        self.forgotten.store(forget, Ordering::Release);
-        self.stopped.store(true, Ordering::Release);
+        self.forgotten.set(forget);
+        self.stopped.set(true);
         self.wake.notify_one();
         let _state = lock(&self.state);
         self.room.notify_all();
-    }
-
-    pub fn is_stopped(&self) -> bool {
-        self.stopped.load(Ordering::Acquire)
-    }
-
-    pub fn is_forgotten(&self) -> bool {
-        self.forgotten.load(Ordering::Acquire)
     }
 }

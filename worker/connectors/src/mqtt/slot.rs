@@ -107,17 +107,19 @@ impl Slot {
         if let Some(directory) = directory {
             let opened = open_log(&name, &directory, options, place, old)?;
             emit_from = match old {
-                Some(old) if old.log == Some(opened.id()) => position.max(opened.first()),
-                Some(_) => opened.first(),
-                None => covered::read(&directory, opened.id()).unwrap_or(0).clamp(opened.first(), opened.next()),
+                Some(old) if old.log == Some(opened.journal.id()) => position.max(opened.journal.first()),
+                Some(_) => opened.journal.first(),
+                None => covered::read(&directory, opened.journal.id())
+                    .unwrap_or(0)
+                    .clamp(opened.journal.first(), opened.journal.next()),
             };
-            keep = old.map_or(opened.first(), |old| old.keep).clamp(opened.first(), emit_from);
-            start = (opened.next(), opened.outstanding().clone());
+            keep = old.map_or(opened.journal.first(), |old| old.keep).clamp(opened.journal.first(), emit_from);
+            start = (opened.journal.next(), opened.outstanding().clone());
             reader = Some(Reader::new(directory.clone()));
             kept_in = Some(directory);
             log = Some(opened);
         }
-        let id = log.as_ref().map(Log::id);
+        let id = log.as_ref().map(|log| log.journal.id());
         let outstanding = if id.is_none() { start.1.clone() } else { Outstanding::new() };
         let inflight = options.connection.redelivered() as u16;
         let dedup = options.dedup.as_ref().map(|dedup| Dedup::new(inflight, dedup.window_ms, dedup.bytes));
@@ -169,12 +171,12 @@ impl Slot {
     /// After the connection has stopped reading: whether all messages that only this process has were read. The broker
     /// keeps those without an acknowledgement.
     pub fn is_dry(&self) -> bool {
-        self.acks == Acks::Checkpoint || (self.ingest.shared.is_settled() && self.unread() == 0)
+        self.acks == Acks::Checkpoint || (self.ingest.shared.settled.get() && self.unread() == 0)
     }
 
     /// Number of messages that were received and not read.
     pub fn unread(&self) -> u64 {
-        let unsettled = u64::from(!self.ingest.shared.is_settled());
+        let unsettled = u64::from(!self.ingest.shared.settled.get());
         self.ingest.shared.end().saturating_sub(self.position()) + unsettled
     }
 
@@ -289,36 +291,37 @@ fn open_log(
         tracing::warn!("{}: {} bytes at its end were not synced, and are cut off", shown(), opened.cut);
     }
     let Some(old) = old else { return Ok(log) };
-    let is_successor = opened.files > 0 && log.id() == begun;
+    let is_successor = opened.files > 0 && log.journal.id() == begun;
     // All messages of such a log are newer than the checkpoint.
     let next = if is_successor { 0 } else { old.next };
     let gap = if opened.files == 0 && (old.unread == Some(0) || (old.next == 0 && !is_new)) {
         // The source was stopped after it had read everything, and later messages wait at the broker; or there never
         // was a message.
         None
-    } else if old.log != Some(log.id()) && !is_successor {
+    } else if old.log != Some(log.journal.id()) && !is_successor {
         let wanted = old.log.unwrap_or_default();
-        let what = if opened.files == 0 { "there is none".into() } else { format!("here is log {:016x}", log.id()) };
+        let what =
+            if opened.files == 0 { "there is none".into() } else { format!("here is log {:016x}", log.journal.id()) };
         Some(format!(
             "the checkpoint reads log {wanted:016x} from message {} on, and {what}: it is on the disk of the worker that \
              ran this subtask before; what was acknowledged there and is in no checkpoint is only there",
             old.next
         ))
-    } else if next < log.first() {
+    } else if next < log.journal.first() {
         Some(format!(
             "the checkpoint reads from message {next} on, and the log begins with {}: {} messages are gone, because a later \
              checkpoint had completed",
-            log.first(),
-            log.first() - next
+            log.journal.first(),
+            log.journal.first() - next
         ))
     } else {
-        if next > log.next() {
+        if next > log.journal.next() {
             tracing::warn!(
                 "{}: it ends with message {}, the checkpoint has read {next}; the disk has lost what is read already",
                 shown(),
-                log.next()
+                log.journal.next()
             );
-            log.skip_to(next);
+            log.journal.skip_to(next);
         }
         None
     };

@@ -391,7 +391,7 @@ impl Source for MqttSource {
 
     fn position(&self) -> Result<Vec<u8>> {
         let mut filters = self.filters.clone();
-        if !self.slots.iter().all(|slot| slot.ingest.shared.is_unsubscribed()) {
+        if !self.slots.iter().all(|slot| slot.ingest.shared.unsubscribed.get()) {
             filters.extend_from_slice(&self.old_filters);
         }
         position::write(&self.job, self.ack, &filters, self.positions())
@@ -425,7 +425,7 @@ impl Source for MqttSource {
         // Another checkpoint could not shorten the log any further.
         let is_short = |slot: &Slot| {
             let shortened = slot.floors.len() == self.retained && slot.floors.front() == Some(&slot.floor());
-            slot.ingest.shared.is_short() && !shortened
+            slot.ingest.shared.short.get() && !shortened
         };
         if self.slots.iter().any(is_short) {
             return !std::mem::replace(&mut self.asked, true);
@@ -463,9 +463,9 @@ impl Source for MqttSource {
         to.set(Counter::Duplicates, self.duplicates);
         to.set(Counter::Tombstones, self.odd.tombstones);
         to.set(Counter::WaitingRows, self.slots.iter().map(Slot::unread).sum());
-        let counters = || self.slots.iter().map(|slot| &slot.ingest.shared.counters);
-        to.set(Counter::ConnectionErrors, counters().map(|of| of.troubles.load(Ordering::Relaxed)).sum());
-        to.set(Counter::LostRows, counters().map(|of| of.lost.load(Ordering::Relaxed)).sum());
+        let shared = || self.slots.iter().map(|slot| &slot.ingest.shared);
+        to.set(Counter::ConnectionErrors, shared().map(|of| of.troubles.load(Ordering::Relaxed)).sum());
+        to.set(Counter::LostRows, shared().map(|of| of.lost.load(Ordering::Relaxed)).sum());
     }
 }
 

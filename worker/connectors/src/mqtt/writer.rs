@@ -5,14 +5,13 @@
 
 use super::log::record::Outstanding;
 use super::log::{Appended, Log};
-use super::shared::{Counters, Held, Shared};
+use super::shared::{Held, Shared};
 use crate::journal::{Disk, Head};
 use crate::metrics::Reporter;
 use crate::room::Room;
 use ef_proto::rpc::ObstacleKind;
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
 use tokio::sync::mpsc::Sender;
 
@@ -41,25 +40,24 @@ pub fn run<D: Disk>(
     shared: &Arc<Shared>,
     disk: &Reporter,
 ) {
-    let mut broken = false;
-    let mut held = log.bytes();
+    let (mut broken, mut times_full) = (false, 0u64);
+    let mut held = log.journal.bytes();
     while let Ok(work) = work.recv() {
         trim(name, &mut log, shared);
-        room.changed(&mut held, log.bytes());
+        room.changed(&mut held, log.journal.bytes());
         let Work::Chunk(chunk, outstanding) = work else { continue };
         loop {
             let floor = shared.floor();
-            let (kind, lack) = if room.intake(log.bytes(), unread(&log, shared.read())) < chunk.len() as u64 {
+            let (kind, lack) = if room.intake(log.journal.bytes(), unread(&log, shared.read())) < chunk.len() as u64 {
                 (ObstacleKind::Disk, room.shortage())
             } else {
                 match log.append(&chunk, &outstanding) {
                     Appended::Durable(end) => {
-                        Counters::add(&shared.counters.syncs, 1);
                         if std::mem::take(&mut broken) {
                             tracing::warn!("{name}: the ingest log can be written again");
                         }
-                        room.changed(&mut held, log.bytes());
-                        shared.set_short(false);
+                        room.changed(&mut held, log.journal.bytes());
+                        shared.short.set(false);
                         disk.clear();
                         let first = Head::read(&chunk).map_or(end, |head| head.first);
                         shared.publish(Held { first, end, bytes: Arc::new(chunk) }, true);
@@ -74,7 +72,6 @@ pub fn run<D: Disk>(
                         (ObstacleKind::Disk, room.shortage())
                     }
                     Appended::Failed(next, error) => {
-                        Counters::add(&shared.counters.log_failures, 1);
                         tracing::error!("{name}: cannot write the ingest log: {error}; nothing is acknowledged");
                         broken = true;
                         disk.meets(ObstacleKind::Disk, format!("its ingest log cannot be written: {error}"));
@@ -87,11 +84,10 @@ pub fn run<D: Disk>(
                 }
             };
             disk.meets(kind, lack.as_str());
-            if !shared.is_short() {
-                shared.set_short(true);
-                let times = shared.counters.log_full.fetch_add(1, Ordering::Relaxed) + 1;
-                // Logged more and more rarely: a disk may be full for days, with a little space after each checkpoint.
-                if times.is_power_of_two() {
+            if !shared.short.get() {
+                shared.short.set(true);
+                times_full += 1;
+                if times_full.is_power_of_two() {
                     tracing::warn!(
                         "{name}: {lack}; nothing is acknowledged until a checkpoint has covered its oldest messages, or others \
                          have made room"
@@ -99,23 +95,24 @@ pub fn run<D: Disk>(
                 }
             }
             shared.wait_for_room(floor);
-            if shared.is_stopped() {
+            if shared.stopped.get() {
                 return;
             }
             trim(name, &mut log, shared);
-            room.changed(&mut held, log.bytes());
+            room.changed(&mut held, log.journal.bytes());
         }
     }
 }
 
 /// Approximate bytes of the records from `read` on, assuming that all have the same size.
 fn unread<D: Disk>(log: &Log<D>, read: u64) -> u64 {
-    let (all, unread) = (log.next() - log.first(), log.next().saturating_sub(read.max(log.first())));
-    (u128::from(log.bytes()) * u128::from(unread) / u128::from(all.max(1))) as u64
+    let (all, unread) =
+        (log.journal.next() - log.journal.first(), log.journal.next().saturating_sub(read.max(log.journal.first())));
+    (u128::from(log.journal.bytes()) * u128::from(unread) / u128::from(all.max(1))) as u64
 }
 
 fn trim<D: Disk>(name: &str, log: &mut Log<D>, shared: &Shared) {
-    if let Err(error) = log.floor(shared.floor()) {
+    if let Err(error) = log.journal.floor(shared.floor()) {
         tracing::warn!("{name}: cannot delete a file of the ingest log that is not needed any more: {error}");
     }
 }

@@ -7,7 +7,6 @@ use crate::mqtt::link::{READ_BYTES, Trouble};
 use crate::mqtt::log::record::{Chunk, Kind, Record, fingerprint};
 use crate::mqtt::packet::{self, FRONT_BYTES, Frame, PACKET_BYTES, Packet, Properties, Publish, Value, property};
 use crate::mqtt::reason;
-use crate::mqtt::shared::Counters;
 use bytes::{Buf, BytesMut};
 
 impl Connection {
@@ -16,7 +15,6 @@ impl Connection {
         let version = self.dialler.connection.version;
         let now_ms = self.now_ms();
         let mut at = 0;
-        let mut messages = 0;
         let ring_has_room = self.is_open();
         let result = loop {
             let skipped = self.skip.min(input.len() - at);
@@ -41,7 +39,6 @@ impl Connection {
             }
             let body = &rest[frame.head..needed];
             let taken = if frame.is_publish() {
-                messages += 1;
                 packet::publish(version, frame.first, body).map_err(Trouble::from).and_then(|mut publish| {
                     if oversize {
                         publish.payload = &publish.payload[..publish.payload.len().min(CUT_BYTES)];
@@ -59,7 +56,6 @@ impl Connection {
             }
             self.skip = frame.bytes();
         };
-        Counters::add(&self.shared.counters.messages, messages);
         input.advance(at);
         if input.is_empty() && input.capacity() > 8 * READ_BYTES {
             *input = BytesMut::with_capacity(READ_BYTES);
@@ -70,7 +66,7 @@ impl Connection {
     #[inline]
     fn publish(&mut self, publish: &Publish, cut: bool, received_ms: i64) -> std::result::Result<(), Trouble> {
         if !self.filter_ids.is_empty() && self.is_copy(publish) {
-            self.inbox.copy(publish.qos, publish.pkid);
+            self.inbox.owe(publish.qos, publish.pkid);
             return Ok(());
         }
         let content = if publish.qos == 2 { fingerprint(publish.topic, publish.payload) } else { 0 };
@@ -117,7 +113,7 @@ impl Connection {
             }
             Packet::SubAck { pkid, codes } => self.subscribed(pkid, codes),
             Packet::UnsubAck => {
-                self.shared.unsubscribed();
+                self.shared.unsubscribed.set(true);
                 Ok(())
             }
             Packet::PingResp => Ok(()),
@@ -182,7 +178,6 @@ impl Connection {
     }
 
     fn tell_oversize(&self, publish: &Publish, bytes: usize) {
-        Counters::add(&self.shared.counters.oversize, 1);
         let topic = String::from_utf8_lossy(publish.topic);
         tracing::warn!("{}: a message of {bytes} bytes on `{topic}` is too long; only its front is kept", self.name);
     }

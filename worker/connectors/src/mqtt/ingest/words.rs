@@ -36,7 +36,7 @@ impl Connection {
         self.welcome |= filters.is_empty();
         self.sheds = !old_filters.is_empty() && ack.session_present;
         if !self.sheds {
-            self.shared.unsubscribed();
+            self.shared.unsubscribed.set(true);
         }
         if known || filters.is_empty() {
             return None;
@@ -55,7 +55,7 @@ impl Connection {
     /// checkpoint must be complete, and the messages that the broker had stored for the old ones must have had time to
     /// arrive.
     pub(super) fn shed_old_filters(&mut self, out: &mut Vec<u8>) {
-        if self.sheds && self.welcome && self.shared.has_completed() {
+        if self.sheds && self.welcome && self.shared.completed.get() {
             self.sheds = false;
             let version = self.dialler.connection.version;
             out.extend_from_slice(&packet::unsubscribe(version, UNSUBSCRIBE_ID, &self.subscription.old_filters));
@@ -89,14 +89,14 @@ impl Connection {
     /// the last packets are lost.
     pub(super) async fn say_goodbye(&self, mut link: Link) {
         let version = self.dialler.connection.version;
-        let forget = self.shared.is_forgotten();
+        let forget = self.shared.forgotten.get();
         let mut last = link.unsent().to_vec();
         let Subscription { filters, new_filters, .. } = &self.subscription;
         let gone: &[String] = match (forget, version) {
             // Sessions of 3.1.1 do not expire by themselves. Without subscriptions they get no messages.
             (true, MqttVersion::V311) => filters,
             // The job may be restored to a version that did not have these filters.
-            (false, _) if !self.shared.has_completed() => new_filters,
+            (false, _) if !self.shared.completed.get() => new_filters,
             _ => &[],
         };
         if !gone.is_empty() {

@@ -14,7 +14,8 @@ use record::Outstanding;
 use std::io;
 
 pub struct Log<D> {
-    journal: Journal<D>,
+    /// Chunks are written through [`Log::append`] only.
+    pub journal: Journal<D>,
     /// The packet ids after the last durable record.
     outstanding: Outstanding,
 }
@@ -50,30 +51,8 @@ impl<D: Disk> Log<D> {
         Ok((Log { journal, outstanding }, opened))
     }
 
-    pub fn id(&self) -> u64 {
-        self.journal.id()
-    }
-
-    pub fn first(&self) -> u64 {
-        self.journal.first()
-    }
-
-    pub fn next(&self) -> u64 {
-        self.journal.next()
-    }
-
-    /// Size of the log's files.
-    pub fn bytes(&self) -> u64 {
-        self.journal.bytes()
-    }
-
     pub fn outstanding(&self) -> &Outstanding {
         &self.outstanding
-    }
-
-    /// Continues at this number, because the disk has lost records that a checkpoint has read.
-    pub fn skip_to(&mut self, next: u64) {
-        self.journal.skip_to(next);
     }
 
     /// Appends a closed `chunk` that begins at the end of the log. `outstanding`: the packet ids after it.
@@ -92,10 +71,5 @@ impl<D: Disk> Log<D> {
             }
             Err(error) => Appended::Failed(self.journal.next(), error),
         }
-    }
-
-    /// Records below this number can be deleted.
-    pub fn floor(&mut self, floor: u64) -> io::Result<()> {
-        self.journal.floor(floor)
     }
 }

@@ -106,8 +106,8 @@ impl World {
 
     fn start(&mut self) {
         let (log, _) = Log::open(self.disk.clone(), 9, 1_u64 << 30).expect("a crash damages nothing that was synced");
-        self.inbox = Inbox::new(log.next(), log.outstanding().clone());
-        self.chunk = Chunk::new(log.next(), 0);
+        self.inbox = Inbox::new(log.journal.next(), log.outstanding().clone());
+        self.chunk = Chunk::new(log.journal.next(), 0);
         self.log = Some(log);
         self.connect();
     }
@@ -191,7 +191,7 @@ impl World {
     fn records(&self) -> Vec<(u32, u8)> {
         let log = self.log.as_ref().expect("it is open");
         let mut found = Vec::new();
-        for chunk in self.disk.chunks(log.next()).expect("they are whole") {
+        for chunk in self.disk.chunks(log.journal.next()).expect("they are whole") {
             let mut at = CHUNK_HEAD;
             while let Some((record, behind)) = record(&chunk, at) {
                 if record.kind == Kind::Message {
@@ -207,8 +207,8 @@ impl World {
     fn raise_floor(&mut self) {
         let records = self.records();
         let log = self.log.as_mut().expect("it is open");
-        let floor = self.random.random_range(log.first()..=log.next());
-        log.floor(floor).expect("files can be deleted");
+        let floor = self.random.random_range(log.journal.first()..=log.journal.next());
+        log.journal.floor(floor).expect("files can be deleted");
         let stay = self.records().len();
         self.read.extend_from_slice(&records[..records.len() - stay]);
     }
@@ -334,11 +334,15 @@ fn files_below_the_floor_go_and_the_rest_opens() {
         chunk.push(&Record { payload: &payload, ..Record::change(Kind::Message, 0, 0) });
         assert!(matches!(log.append(&chunk.seal(), &Outstanding::from([(first as u16, 1)])), Appended::Durable(_)));
     }
-    log.floor(5).unwrap();
+    log.journal.floor(5).unwrap();
     assert_eq!(disk.firsts(), [4, 6]);
     drop(log);
     let (log, opened) = Log::open(disk, 2, 4_u64 << 20).unwrap();
-    assert_eq!((log.id(), log.first(), log.next(), opened.cut), (1, 4, 8, 0), "the id is the log's own");
+    assert_eq!(
+        (log.journal.id(), log.journal.first(), log.journal.next(), opened.cut),
+        (1, 4, 8, 0),
+        "the id is the log's own"
+    );
 }
 
 /// A file that release 0.1.0 has written: log 0123456789abcdef from record 3 on, with packet ids 5 and 65535 outstanding; a
@@ -355,14 +359,17 @@ fn log_of_a_released_version_opens_whole_and_is_written_the_same_way() {
     let disk = SimDisk::default();
     disk.put(3, stored.clone());
     let (log, opened) = Log::open(disk.clone(), 1, 4_u64 << 20).unwrap();
-    assert_eq!((log.id(), log.first(), log.next(), opened.cut), (0x0123_4567_89ab_cdef, 3, 6, 0));
+    assert_eq!(
+        (log.journal.id(), log.journal.first(), log.journal.next(), opened.cut),
+        (0x0123_4567_89ab_cdef, 3, 6, 0)
+    );
     let content = fingerprint(b"a/b", br#"{"v":1}"#);
     assert_eq!(log.outstanding(), &Outstanding::from([(7, content), (65_535, 0)]));
     let chunks = disk.chunks(6).unwrap();
 
     let copy = SimDisk::default();
     let (mut log, _) = Log::open(copy.clone(), 0x0123_4567_89ab_cdef, 4_u64 << 20).unwrap();
-    log.skip_to(3);
+    log.journal.skip_to(3);
     log.outstanding = Outstanding::from([(5, 1), (65_535, 2)]);
     for chunk in &chunks {
         assert!(matches!(log.append(chunk, &Outstanding::new()), Appended::Durable(_)));
