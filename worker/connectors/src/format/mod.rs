@@ -7,6 +7,8 @@ pub mod csv;
 pub mod decode;
 pub mod encode;
 pub mod json;
+#[cfg(any(feature = "kafka", feature = "mqtt"))]
+pub(crate) mod metadata;
 mod protobuf;
 mod raw;
 mod records;
@@ -21,8 +23,7 @@ use ef_proto::schema::Field;
 
 pub use avro::{RegistryError, SchemaRegistry};
 pub(crate) use charset::document;
-#[cfg(feature = "kafka")]
-pub(crate) use column::{Column, Values};
+
 pub use decode::{DecodeError, Decoded, Decoder, ErrorRows, Form, Head, Nulled, Resumed, Stop, decoder, registered};
 pub(crate) use scalar::expected;
 

@@ -2,7 +2,7 @@
 
 use super::queue::{Record, TimestampType};
 use crate::error::{Error, Result};
-use crate::format::{Column, Values};
+use crate::format::metadata::{Column, map, number, text};
 use arrow_array::ArrayRef;
 use ef_proto::connector::kafka_source::{METADATA, ROW_KIND};
 use ef_proto::connector::metadata_refused;
@@ -88,35 +88,6 @@ impl Metadata {
     }
 }
 
-fn text(column: &mut Column, value: Option<&[u8]>) {
-    let Some(value) = value else { return column.nulls(1) };
-    match &mut column.values {
-        Values::Bytes(var) => var.push(value),
-        Values::String(var) => {
-            match std::str::from_utf8(value) {
-                Ok(value) => var.bytes.extend_from_slice(value.as_bytes()),
-                Err(_) => var.bytes.extend_from_slice(String::from_utf8_lossy(value).as_bytes()),
-            }
-            var.end();
-        }
-        _ => unreachable!("its type has been checked"),
-    }
-    column.valid();
-}
-
-fn number(column: &mut Column, value: Option<i64>) {
-    let Some(value) = value else { return column.nulls(1) };
-    match &mut column.values {
-        Values::Int8(values) => values.push(value as i8),
-        Values::Int32(values) => values.push(value as i32),
-        Values::Int64(values) => values.push(value),
-        // A time outside of the range becomes the nearest one in it.
-        Values::Timestamp { values, unit } => values.push(value.saturating_mul(unit.per_milli())),
-        _ => unreachable!("its type has been checked"),
-    }
-    column.valid();
-}
-
 /// The last one of several headers with the same name counts, as in Flink.
 fn headers(column: &mut Column, record: &Record<'_>) {
     let mut all: Vec<(Vec<u8>, Option<Vec<u8>>)> = Vec::new();
@@ -127,11 +98,5 @@ fn headers(column: &mut Column, record: &Record<'_>) {
             None => all.push((name.to_vec(), value)),
         }
     });
-    let Values::Map { offsets, keys, values } = &mut column.values else { unreachable!("its type has been checked") };
-    for (name, value) in all {
-        text(keys, Some(&name));
-        text(values, value.as_deref());
-    }
-    offsets.push(keys.len as i32);
-    column.valid();
+    map(column, all.iter().map(|(name, value)| (&name[..], value.as_deref())));
 }

@@ -245,7 +245,7 @@ impl MqttSource {
     fn take_batch(&mut self, at: usize) -> Result<RecordBatch> {
         let batch = self.decoder.take()?;
         let mut columns = batch.columns().to_vec();
-        for (position, column) in self.metadata.finish() {
+        for (position, column) in self.metadata.finish()? {
             columns.insert(position, column);
         }
         let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
