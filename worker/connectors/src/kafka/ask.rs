@@ -78,7 +78,7 @@ impl<'a> Ask<'a> {
             // The reasons of errors are in the queue of events.
             while self.client.poll(Duration::ZERO).is_some() {}
             let last = self.client.context().last();
-            let hopeless = last.as_ref().is_some_and(client::Report::is_refusal);
+            let hopeless = last.as_ref().is_some_and(|report| client::is_refusal(report.code));
             let explained = client::explain(&error, what, self.bootstrap, last.as_ref());
             if may_pass(&error) {
                 self.server.meets(ObstacleKind::Server, format!("Kafka: {}", explained.message));

@@ -86,7 +86,7 @@ pub fn explain_code(code: RDKafkaErrorCode, what: &str, bootstrap: &str, last: O
             because(last)
         )),
         code if is_silence(code) => match last {
-            Some(report) if report.is_refusal() => explain_code(report.code, what, bootstrap, Some(report)),
+            Some(report) if is_refusal(report.code) => explain_code(report.code, what, bootstrap, Some(report)),
             last => {
                 Error::new(Code::Unavailable, format!("{what}: no broker of {bootstrap} answered{}", because(last)))
             }
@@ -111,7 +111,21 @@ pub fn is_silence(code: RDKafkaErrorCode) -> bool {
     )
 }
 
-fn because(last: Option<&Report>) -> String {
+/// Whether the error is permanent.
+pub fn is_refusal(code: RDKafkaErrorCode) -> bool {
+    use RDKafkaErrorCode as E;
+    matches!(
+        code,
+        E::Authentication
+            | E::SaslAuthenticationFailed
+            | E::TopicAuthorizationFailed
+            | E::GroupAuthorizationFailed
+            | E::ClusterAuthorizationFailed
+            | E::TransactionalIdAuthorizationFailed
+    )
+}
+
+pub fn because(last: Option<&Report>) -> String {
     last.map_or(String::new(), |report| format!(": {}", report.reason))
 }
 
@@ -122,23 +136,8 @@ pub struct Report {
     pub reason: String,
 }
 
-impl Report {
-    /// Whether the error is permanent.
-    pub fn is_refusal(&self) -> bool {
-        use RDKafkaErrorCode as E;
-        matches!(
-            self.code,
-            E::Authentication
-                | E::SaslAuthenticationFailed
-                | E::TopicAuthorizationFailed
-                | E::GroupAuthorizationFailed
-                | E::ClusterAuthorizationFailed
-                | E::TransactionalIdAuthorizationFailed
-        )
-    }
-}
-
 /// librdkafka's callbacks. They run on the thread that polls the client.
+#[derive(Default)]
 pub struct Context {
     /// `table "t"`: the beginning of each log line.
     name: String,
@@ -152,14 +151,7 @@ pub struct Context {
 
 impl Context {
     pub fn new(name: String, now_ms: i64) -> Context {
-        Context {
-            name,
-            now_ms: AtomicI64::new(now_ms),
-            log: Mutex::default(),
-            last: Mutex::default(),
-            errors: AtomicU64::new(0),
-            commit_failures: AtomicU64::new(0),
-        }
+        Context { name, now_ms: AtomicI64::new(now_ms), ..Context::default() }
     }
 
     pub fn at(&self, now_ms: i64) {

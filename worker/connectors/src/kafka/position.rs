@@ -15,9 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 const VERSION: u32 = 1;
 
 /// A partition of a topic.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Partition {
     pub topic: String,
+    #[serde(rename = "partition")]
     pub number: i32,
 }
 
@@ -28,15 +29,18 @@ impl Partition {
 }
 
 /// The part of a partition that is left to read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     /// The offset of the next record.
     pub next: i64,
     /// A bounded source ends before this offset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<i64>,
     /// None: the brokers have no topic ids, or the checkpoint is from an older build.
+    #[serde(rename = "topic_id", default, skip_serializing_if = "Option::is_none")]
     pub topic: Option<TopicId>,
     /// Leader epoch of the record before the next one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader_epoch: Option<i32>,
 }
 
@@ -66,15 +70,10 @@ type Waiting = BTreeSet<Owners>;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Entry {
-    topic: String,
-    partition: i32,
-    next: i64,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    end: Option<i64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    topic_id: Option<TopicId>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    leader_epoch: Option<i32>,
+    #[serde(flatten)]
+    of: Partition,
+    #[serde(flatten)]
+    progress: Progress,
 }
 
 /// `looked`: this subtask has found its partitions. `restored`: the state from which it started.
@@ -84,15 +83,7 @@ pub fn write<'a>(
     restored: &Origin,
     partitions: impl Iterator<Item = (&'a Partition, Progress)>,
 ) -> Result<Vec<u8>> {
-    let entry = |(of, progress): (&Partition, Progress)| Entry {
-        topic: of.topic.clone(),
-        partition: of.number,
-        next: progress.next,
-        end: progress.end,
-        topic_id: progress.topic,
-        leader_epoch: progress.leader_epoch,
-    };
-    let partitions = partitions.map(entry).collect();
+    let partitions = partitions.map(|(of, progress)| Entry { of: of.clone(), progress }).collect();
     // This subtask passes on its own share of the waiting partitions.
     let shared = |owners: &Owners| owners.iter().copied().chain([(index, parallelism)]).collect();
     let waiting = if looked { Waiting::new() } else { restored.waiting.iter().map(shared).collect() };
@@ -129,10 +120,7 @@ impl Restored {
                 restored.origin.waiting.insert(Owners::from([(blob.index, blob.parallelism)]));
             }
             restored.origin.waiting.extend(blob.waiting);
-            for entry in blob.partitions {
-                let Entry { topic, partition, next, end, topic_id, leader_epoch } = entry;
-                let of = Partition { topic, number: partition };
-                let progress = Progress { next, end, topic: topic_id, leader_epoch };
+            for Entry { of, progress } in blob.partitions {
                 // Each partition has one owner. If there were two, the lower offset would count, so that no row is
                 // lost.
                 let known = restored.partitions.entry(of).or_insert(progress);

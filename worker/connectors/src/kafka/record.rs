@@ -8,6 +8,7 @@
 
 use super::metadata::Metadata;
 use super::queue::Record;
+use crate::SourceBatch;
 use crate::error::{Context, Error, Result};
 use crate::format::{DecodeError, Decoder, ErrorRows, Nulled};
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
@@ -77,12 +78,6 @@ struct Key {
     not_null: Option<String>,
     /// The key's row for each row of the batch; None while they are the same.
     rows: Option<Vec<Option<u32>>>,
-}
-
-/// How an undecodable record is handled.
-enum Bad {
-    Skip,
-    Fail,
 }
 
 impl Rows {
@@ -258,17 +253,13 @@ impl Rows {
         on_error: OnError,
     ) -> Result<()> {
         let offset = record.offset();
-        let bad = match on_error {
-            OnError::Skip | OnError::Null if !error.fatal => Bad::Skip,
-            _ => Bad::Fail,
-        };
-        match bad {
-            Bad::Skip => {
+        match on_error {
+            OnError::Skip | OnError::Null if !error.fatal => {
                 let file = format!("{topic}/{partition}");
                 self.errors.push(&self.table, Some(&file), Some(offset as u64), &error);
                 Ok(())
             }
-            Bad::Fail => Err(Error::invalid(format!("topic {topic} partition {partition} offset {offset}: {error}"))),
+            _ => Err(Error::invalid(format!("topic {topic} partition {partition} offset {offset}: {error}"))),
         }
     }
 
@@ -283,7 +274,7 @@ impl Rows {
     }
 
     /// Closes the open batch and returns it.
-    pub fn take(&mut self) -> Result<Taken> {
+    pub fn take(&mut self, lane: usize) -> Result<SourceBatch> {
         self.passed = 0;
         let value = self.value.take()?;
         let value = if self.null_rows.is_empty() { value } else { with_nulls(&value, &self.null_rows)? };
@@ -296,7 +287,7 @@ impl Rows {
         });
         let rows = keep.as_ref().map_or(value.num_rows(), |keep| keep.len());
         let key = self.key.as_mut().map(Key::take).transpose()?;
-        let mut metadata: Vec<ArrayRef> = self.metadata.iter_mut().map(Metadata::finish).collect::<Result<_>>()?;
+        let metadata: Vec<ArrayRef> = self.metadata.iter_mut().map(Metadata::finish).collect::<Result<_>>()?;
         let mut columns = Vec::with_capacity(self.columns.len());
         for from in &self.columns {
             columns.push(match *from {
@@ -305,7 +296,7 @@ impl Rows {
                     Some(keep) => take(value.column(at), keep, None).internal(|| "rows of a batch".into())?,
                 },
                 From::Key(at) => key.as_ref().expect("columns of the key").column(at).clone(),
-                From::Metadata(at) => std::mem::replace(&mut metadata[at], value_less()),
+                From::Metadata(at) => metadata[at].clone(),
             });
         }
         let gone = match &mut self.gone {
@@ -315,7 +306,8 @@ impl Rows {
         let options = RecordBatchOptions::new().with_row_count(Some(rows + gone));
         let batch = RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)
             .internal(|| "columns of value, key and metadata".into())?;
-        Ok(Taken {
+        Ok(SourceBatch {
+            lane,
             batch,
             errors: self.errors.take()?,
             field_errors: std::mem::take(&mut self.nulled).fields,
@@ -335,19 +327,6 @@ fn with_nulls(batch: &RecordBatch, rows: &[u32]) -> Result<RecordBatch> {
     let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
     let batch = columns.and_then(|columns| RecordBatch::try_new_with_options(batch.schema(), columns, &options));
     batch.internal(|| "NULL as a value".into())
-}
-
-/// A placeholder for an array that was moved out.
-fn value_less() -> ArrayRef {
-    std::sync::Arc::new(arrow_array::NullArray::new(0))
-}
-
-pub struct Taken {
-    pub batch: RecordBatch,
-    pub errors: Option<RecordBatch>,
-    pub field_errors: u64,
-    pub field_error: Option<String>,
-    pub bytes: u64,
 }
 
 const NOT_ONE: &str = "the key is not exactly one row";

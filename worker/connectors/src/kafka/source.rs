@@ -4,7 +4,7 @@
 //! share of memory ([`consumer`]), and then no more is fetched. When a checkpoint completes, its offsets are committed
 //! to the consumer group, for tools that show the lag. They are only read at the first start of a job.
 
-use super::super::{Clock, Place, Polled, Source, SourceBatch};
+use super::super::{Clock, Place, Polled, Source};
 use super::assign;
 use super::client;
 use super::consumer;
@@ -377,18 +377,6 @@ impl Reader {
             }
         }
     }
-
-    fn batch(&mut self, lane: usize) -> Result<Polled> {
-        let taken = self.rows.take()?;
-        Ok(Polled::Batch(SourceBatch {
-            lane,
-            batch: taken.batch,
-            errors: taken.errors,
-            field_errors: taken.field_errors,
-            field_error: taken.field_error,
-            bytes: taken.bytes,
-        }))
-    }
 }
 
 impl Source for Reader {
@@ -497,7 +485,7 @@ impl Reader {
                 self.read(other, now_ms);
             }
             if !self.rows.is_empty() {
-                return self.batch(self.lanes[index].number);
+                return self.rows.take(self.lanes[index].number).map(Polled::Batch);
             }
         }
     }

@@ -87,6 +87,7 @@ pub fn run<D: Disk>(
             if !shared.short.get() {
                 shared.short.set(true);
                 times_full += 1;
+                // Logged more and more rarely: a disk may be full for days, with a little space after each checkpoint.
                 if times_full.is_power_of_two() {
                     tracing::warn!(
                         "{name}: {lack}; nothing is acknowledged until a checkpoint has covered its oldest messages, or others \

@@ -87,15 +87,14 @@ impl Whose {
     }
 
     fn silence(&self, context: &Context) -> String {
-        let because = context.last().map_or(String::new(), |report| format!(": {}", report.reason));
-        format!("no broker of {} answered{because}", self.bootstrap)
+        format!("no broker of {} answered{}", self.bootstrap, client::because(context.last().as_ref()))
     }
 }
 
 /// The last error that the client reported during a call that timed out.
 fn cause(error: &KafkaError, context: &Context) -> Option<RDKafkaErrorCode> {
     let code = error.rdkafka_error_code()?;
-    let refusal = context.last().filter(|report| client::is_silence(code) && report.is_refusal());
+    let refusal = context.last().filter(|report| client::is_silence(code) && client::is_refusal(report.code));
     Some(refusal.map_or(code, |report| report.code))
 }
 
@@ -112,19 +111,8 @@ fn refusal(code: RDKafkaErrorCode, record: usize) -> Option<Refusal> {
 /// An error that does not end by itself.
 fn is_permanent(code: RDKafkaErrorCode) -> bool {
     use RDKafkaErrorCode as E;
-    matches!(
-        code,
-        E::TopicAuthorizationFailed
-            | E::GroupAuthorizationFailed
-            | E::ClusterAuthorizationFailed
-            | E::TransactionalIdAuthorizationFailed
-            | E::Authentication
-            | E::SaslAuthenticationFailed
-            | E::InvalidTopic
-            | E::InvalidRecord
-            | E::InvalidTransactionTimeout
-            | E::UnsupportedVersion
-    )
+    client::is_refusal(code)
+        || matches!(code, E::InvalidTopic | E::InvalidRecord | E::InvalidTransactionTimeout | E::UnsupportedVersion)
 }
 
 /// The delivery reports of a producer, and its other callbacks.

@@ -46,7 +46,7 @@ use deliveries::{Deliveries, Whose};
 use direct::Direct;
 use ef_proto::checkpoint::{Layout, StateFile};
 use ef_proto::connector::kafka::For;
-use ef_proto::connector::{DeliveryGuarantee, KafkaSink, MarkerLost};
+use ef_proto::connector::{DeliveryGuarantee, KafkaSink};
 use ef_proto::ids::Epoch;
 use ef_proto::rpc::ObstacleKind;
 use ef_proto::schema::Schema;
@@ -56,7 +56,7 @@ use rdkafka::config::ClientConfig;
 use refusal::Tolerance;
 use rows::Rows;
 use sender::Sender;
-use slot::{OnLost, Slot};
+use slot::Slot;
 use spool::{Held, Segment, Spool};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::path::Path;
@@ -153,7 +153,7 @@ pub fn sink(
             job: place.job.clone(),
             topic: options.topic.clone(),
             inherited: false,
-            rules: Slot::new(None, on_lost(options), fresh.budget, bugs),
+            rules: Slot::new(None, options.marker_lost, fresh.budget, bugs),
             segments: VecDeque::new(),
             tolerance: fresh.tolerance,
         });
@@ -253,14 +253,6 @@ impl ExactlyOnce {
     }
 }
 
-fn on_lost(options: &KafkaSink) -> OnLost {
-    match options.marker_lost {
-        MarkerLost::Fail => OnLost::Fail,
-        MarkerLost::AssumeCommitted => OnLost::AssumeCommitted,
-        MarkerLost::AssumeLost => OnLost::AssumeLost,
-    }
-}
-
 /// The checkpoint's slots that this subtask takes over, and the checkpoint's epoch.
 fn owned(
     options: &KafkaSink,
@@ -278,7 +270,7 @@ fn owned(
         let inherited = state.job != place.job || state.subtask != place.index || state.topic != options.topic;
         let SlotState { id, subtask, job, topic, committed, segments, unchecked: _, next_bytes } = state;
         let committed = committed.map(|whole| Mark::from_stored(whole, next_bytes));
-        let rules = Slot::new(committed, on_lost(options), fresh.budget, fresh.bugs);
+        let rules = Slot::new(committed, options.marker_lost, fresh.budget, fresh.bugs);
         let rules = rules.restored_from(permitted, unchecked);
         let (segments_left, tolerance) = (VecDeque::new(), fresh.tolerance);
         let mut slot = Owned { inherited, rules, segments: segments_left, id, subtask, job, topic, tolerance };

@@ -16,6 +16,7 @@
 use super::budget::Budget;
 use super::mark::{Mark, Part};
 use crate::bugs::KafkaBugs as Bugs;
+use ef_proto::connector::MarkerLost;
 use std::collections::VecDeque;
 use std::fmt;
 
@@ -96,16 +97,6 @@ pub enum Outcome {
     },
 }
 
-/// How a lost marker is handled: `'sink.marker-lost'`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnLost {
-    Fail,
-    /// Pending rows are assumed to be in Kafka.
-    AssumeCommitted,
-    /// Pending rows are assumed not to be in Kafka.
-    AssumeLost,
-}
-
 #[derive(Clone, Debug)]
 pub struct Slot {
     phase: Phase,
@@ -119,7 +110,7 @@ pub struct Slot {
     settled: bool,
     /// The epoch of the restored checkpoint, until the marker in Kafka has been compared with it.
     unchecked: Option<u64>,
-    on_lost: OnLost,
+    on_lost: MarkerLost,
     /// Rows up to this epoch may be in Kafka already, sent by another producer.
     sent: Option<u64>,
     /// Size of the next transaction.
@@ -132,7 +123,7 @@ pub struct Slot {
 
 impl Slot {
     /// `committed`: the marker as the checkpoint has it.
-    pub fn new(committed: Option<Mark>, on_lost: OnLost, budget: Budget, bugs: Bugs) -> Slot {
+    pub fn new(committed: Option<Mark>, on_lost: MarkerLost, budget: Budget, bugs: Bugs) -> Slot {
         Slot {
             phase: Phase::Cold,
             pending: VecDeque::new(),
@@ -300,17 +291,17 @@ impl Slot {
                 // No other producer can have newer rows than that.
                 let doubtful = self.sent.filter(|sent| self.may_send(*sent));
                 match (doubtful, self.on_lost) {
-                    (Some(_), OnLost::Fail) => {
+                    (Some(_), MarkerLost::Fail) => {
                         (self.phase, self.settled) = (Phase::Cold, false);
                         return Outcome::MarkerLost { known, found };
                     }
-                    (Some(sent), OnLost::AssumeCommitted) => {
+                    (Some(sent), MarkerLost::AssumeCommitted) => {
                         let stored = self.stored(Mark::whole(sent));
                         // From here on the marker in Kafka counts.
                         self.committed = found;
                         return stored;
                     }
-                    (Some(_), OnLost::AssumeLost) | (None, _) => self.committed = found,
+                    (Some(_), MarkerLost::AssumeLost) | (None, _) => self.committed = found,
                 }
                 Outcome::Nothing
             }

@@ -112,7 +112,7 @@ impl Transactions {
         let deliveries = Deliveries::new(&self.whose);
         let created = self.producer_config.create_with_context(deliveries);
         let producer: BaseProducer<Deliveries> = created.map_err(|e| Failed::Forever(client::not_created(&e)))?;
-        self.insist(&producer, stop, || producer.init_transactions(PIECE))?;
+        insist(&self.whose, PATIENCE, &producer, stop, || producer.init_transactions(PIECE))?;
         if self.partitions.by != SinkPartitioner::Default {
             let count = partition_count(&producer, &self.whose.topic, PIECE * 40);
             self.partitions.count = count.map_err(|e| producer.context().why(&self.whose, &e))?;
@@ -250,7 +250,7 @@ impl Transactions {
         // A slow link may take any time: only a transaction without progress times out.
         let mut seen = deliveries.delivered();
         loop {
-            let flushed = self.insist(producer, stop, || match producer.flush(PIECE) {
+            let flushed = insist(&self.whose, PATIENCE, producer, stop, || match producer.flush(PIECE) {
                 Err(KafkaError::Flush(_)) if deliveries.failure().is_some() => Ok(()),
                 result => result,
             });
@@ -316,18 +316,9 @@ impl Transactions {
         given_up.store(true, Ordering::Relaxed);
         Err(self.whose.not_answered(deliveries.context(), stop))
     }
-
-    /// Repeats a call as long as it only reports a timeout.
-    fn insist(
-        &self,
-        producer: &BaseProducer<Deliveries>,
-        stop: &AtomicBool,
-        call: impl FnMut() -> std::result::Result<(), KafkaError>,
-    ) -> Done<()> {
-        insist(&self.whose, PATIENCE, producer, stop, call)
-    }
 }
 
+/// Repeats a call as long as it only reports a timeout.
 fn insist(
     whose: &Whose,
     pieces: u32,

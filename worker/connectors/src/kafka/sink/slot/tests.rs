@@ -83,7 +83,7 @@ impl Owner {
     fn new(from: &Checkpoint, budget: Budget, faults: Faults) -> Owner {
         let unchecked = Some(from.unchecked.unwrap_or(from.epoch));
         let committed = from.committed.map(|(whole, next_bytes)| Mark::from_stored(whole, next_bytes));
-        let slot = Slot::new(committed, OnLost::Fail, budget, faults.bugs);
+        let slot = Slot::new(committed, MarkerLost::Fail, budget, faults.bugs);
         let mut slot = slot.restored_from(from.epoch, unchecked);
         from.segments.iter().for_each(|(epoch, rows)| slot.add(*epoch, rows.iter().copied().map(bytes).sum()));
         Owner {
@@ -331,14 +331,14 @@ fn lost_marker_stops_the_slot_only_if_rows_depend_on_it() {
         (slot.step(Action::ReadMarker, Event::Marker(None), 0), slot)
     };
     let (known, six) = (Mark::whole(5), Outcome::Stored(Mark::whole(6)));
-    assert_eq!(lost(&[6], OnLost::Fail).0, Outcome::MarkerLost { known, found: None });
-    assert_eq!(lost(&[], OnLost::Fail).0, Outcome::Nothing);
-    assert_eq!(lost(&[6], OnLost::AssumeCommitted).0, six);
-    let (outcome, slot) = lost(&[6, 7], OnLost::AssumeLost);
+    assert_eq!(lost(&[6], MarkerLost::Fail).0, Outcome::MarkerLost { known, found: None });
+    assert_eq!(lost(&[], MarkerLost::Fail).0, Outcome::Nothing);
+    assert_eq!(lost(&[6], MarkerLost::AssumeCommitted).0, six);
+    let (outcome, slot) = lost(&[6, 7], MarkerLost::AssumeLost);
     assert_eq!((outcome, slot.next(6, 0)), (Outcome::Nothing, Some(commit(6))));
     // Rows of this life nobody has sent.
-    assert_eq!(lost(&[7], OnLost::Fail).0, Outcome::Nothing);
-    let (outcome, mut slot) = lost(&[6, 7], OnLost::AssumeCommitted);
+    assert_eq!(lost(&[7], MarkerLost::Fail).0, Outcome::Nothing);
+    let (outcome, mut slot) = lost(&[6, 7], MarkerLost::AssumeCommitted);
     assert_eq!((outcome, slot.oldest(), slot.committed()), (six, Some(7), None));
     // Nor does a failed attempt bring the question up again: what Kafka says then is true.
     slot.step(commit(7), Event::Unknown, 0);
@@ -350,7 +350,7 @@ fn lost_marker_stops_the_slot_only_if_rows_depend_on_it() {
 #[test]
 fn rows_of_a_part_that_the_checkpoint_knows_are_not_sent_again_though_the_marker_is_lost() {
     let part = Mark { epoch: 6, part: Part::Bytes(40) };
-    let slot = Slot::new(Some(part), OnLost::AssumeLost, budget(), Bugs::default());
+    let slot = Slot::new(Some(part), MarkerLost::AssumeLost, budget(), Bugs::default());
     let mut slot = slot.restored_from(6, Some(6));
     slot.add(6, 100);
     slot.step(Action::Fence, Event::Fenced, 0);
@@ -360,7 +360,7 @@ fn rows_of_a_part_that_the_checkpoint_knows_are_not_sent_again_though_the_marker
 
 #[test]
 fn marker_of_what_was_staged_before_the_first_look_is_ours() {
-    let mut slot = Slot::new(None, OnLost::Fail, budget(), Bugs::default()).restored_from(6, Some(5));
+    let mut slot = Slot::new(None, MarkerLost::Fail, budget(), Bugs::default()).restored_from(6, Some(5));
     slot.add(6, 1);
     slot.step(Action::Fence, Event::Fenced, 0);
     let found = Some(Mark::whole(6));
@@ -398,7 +398,7 @@ fn an_epoch_that_no_transaction_carries_in_its_time_goes_in_several() {
     const MIB: u64 = 1 << 20;
     // What ten megabits a second carry in five minutes, and what a tenth of that does.
     for (link_bytes, in_vain) in [(375 * MIB, 0), (36 * MIB, 0), (4 * MIB, 3)] {
-        let mut slot = Slot::new(None, OnLost::Fail, budget(), Bugs::default());
+        let mut slot = Slot::new(None, MarkerLost::Fail, budget(), Bugs::default());
         slot.add(1, 1024 * MIB);
         let sizes = send_all(&mut slot, 1, link_bytes);
         let failed = sizes.iter().filter(|bytes| **bytes > link_bytes).count();
@@ -410,7 +410,7 @@ fn an_epoch_that_no_transaction_carries_in_its_time_goes_in_several() {
 #[test]
 fn small_epochs_go_together_and_attempts_back_off() {
     let most = budget().bytes();
-    let mut slot = Slot::new(None, OnLost::Fail, Budget::within(most, most, most, 1000), Bugs::default());
+    let mut slot = Slot::new(None, MarkerLost::Fail, Budget::within(most, most, most, 1000), Bugs::default());
     for (epoch, bytes) in [(1, most + 1), (2, 1), (3, most), (5, 1)] {
         slot.add(epoch, bytes);
     }
@@ -448,7 +448,7 @@ fn small_epochs_go_together_and_attempts_back_off() {
 
 #[test]
 fn quiet_slot_refreshes_its_marker_soon_after_a_start() {
-    let slot = Slot::new(Some(Mark::whole(5)), OnLost::Fail, budget(), Bugs::default());
+    let slot = Slot::new(Some(Mark::whole(5)), MarkerLost::Fail, budget(), Bugs::default());
     let mut slot = slot.restored_from(5, Some(5));
     slot.step(Action::Fence, Event::Fenced, 0);
     slot.step(Action::ReadMarker, Event::Marker(Some(Mark::whole(5))), 0);
@@ -461,7 +461,7 @@ fn quiet_slot_refreshes_its_marker_soon_after_a_start() {
 #[test]
 fn going_back_behind_what_kafka_has_is_refused_until_a_marker_was_seen_that_is_not_newer() {
     let start = |found| {
-        let slot = Slot::new(Some(Mark::whole(4)), OnLost::Fail, budget(), Bugs::default());
+        let slot = Slot::new(Some(Mark::whole(4)), MarkerLost::Fail, budget(), Bugs::default());
         let mut slot = slot.restored_from(5, Some(5));
         slot.step(Action::Fence, Event::Fenced, 0);
         assert_eq!(slot.unchecked(), Some(5), "a checkpoint before the look says so");
