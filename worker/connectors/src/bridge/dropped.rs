@@ -2,13 +2,12 @@
 //! that both ends count the same rows: the numbers of records that were not rows, such as a lone watermark, are
 //! remembered.
 
-use super::identity::write_durably;
+use super::identity::{read_stored, write_durably};
 use super::rows;
-use crate::error::{Context, Result};
+use crate::error::Result;
 use crate::journal::{Reader, body};
 use ef_proto::wire::generated::bridge::Span;
 use serde::{Deserialize, Serialize};
-use std::io::ErrorKind;
 use std::path::Path;
 
 const FILE: &str = "dropped.json";
@@ -30,12 +29,7 @@ pub struct Dropped {
 impl Dropped {
     /// `end`: the log is rewritten from this record on.
     pub fn read(directory: &Path, end: u64) -> Result<Dropped> {
-        let path = directory.join(FILE);
-        let bytes = match std::fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Dropped::default()),
-            bytes => bytes.unavailable(|| format!("cannot read `{}`", path.display()))?,
-        };
-        let mut dropped: Dropped = serde_json::from_slice(&bytes).corrupt(|| format!("`{}`", path.display()))?;
+        let mut dropped: Dropped = read_stored(directory, FILE)?.unwrap_or_default();
         dropped.silent.retain(|(_, to)| *to <= end);
         dropped.upto = dropped.upto.min(end);
         Ok(dropped)

@@ -5,6 +5,7 @@ use crate::error::{Context, Error, Result};
 use ef_proto::connector::BridgeSink as Options;
 use ef_proto::wire::generated::bridge::Start;
 use ef_store::sync_directory;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{ErrorKind, Write};
@@ -27,12 +28,7 @@ impl Identity {
     }
 
     pub fn read(directory: &Path) -> Result<Option<Identity>> {
-        let path = directory.join(FILE);
-        let bytes = match std::fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            bytes => bytes.unavailable(|| format!("cannot read `{}`", path.display()))?,
-        };
-        serde_json::from_slice(&bytes).map(Some).corrupt(|| format!("`{}`", path.display()))
+        read_stored(directory, FILE)
     }
 
     /// Returns when the file is durable.
@@ -66,4 +62,14 @@ pub fn write_durably(directory: &Path, name: &str, value: &impl Serialize) -> Re
         sync_directory(directory)
     });
     written.unavailable(failed)
+}
+
+/// The value that [`write_durably`] has written. None: there is no such file.
+pub fn read_stored<T: DeserializeOwned>(directory: &Path, name: &str) -> Result<Option<T>> {
+    let path = directory.join(name);
+    let bytes = match std::fs::read(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        bytes => bytes.unavailable(|| format!("cannot read `{}`", path.display()))?,
+    };
+    serde_json::from_slice(&bytes).map(Some).corrupt(|| format!("`{}`", path.display()))
 }

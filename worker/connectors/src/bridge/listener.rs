@@ -243,13 +243,8 @@ pub fn attend(hub: Shared, first: Option<Up>, mut messages: Streaming<Up>) -> An
     tokio::spawn(async move {
         let mut next = first;
         loop {
-            let message = match next.take() {
-                Some(message) => message,
-                None => match messages.message().await {
-                    Ok(Some(message)) => message,
-                    Ok(None) | Err(_) => break,
-                },
-            };
+            let message = if next.is_some() { next.take() } else { messages.message().await.ok().flatten() };
+            let Some(message) = message else { break };
             let mut hub = lock(&hub);
             if let Err(why) = hub.take(session, message) {
                 hub.close(session, Status::aborted(why));

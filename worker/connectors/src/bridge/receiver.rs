@@ -156,11 +156,7 @@ impl Receiver {
     /// `incarnation` grows with each start of the job. So no generation is assigned twice, even if the job returns to
     /// a checkpoint from before the assignment.
     pub fn new(cursors: BTreeMap<String, Cursor>, on_gap: BridgeGap, incarnation: u64) -> Receiver {
-        let site = |cursor: Cursor| {
-            let durable_generation = cursor.generation;
-            Site::new(cursor, durable_generation)
-        };
-        let sites = cursors.into_iter().map(|(name, cursor)| (name, site(cursor))).collect();
+        let sites = cursors.into_iter().map(|(name, cursor)| (name, Site::new(cursor))).collect();
         Receiver { sites, on_gap, generations: incarnation << 16, retained: RETAINED }
     }
 
@@ -257,7 +253,7 @@ impl Receiver {
             // Nothing is missing from a new site, unless its log has sent rows elsewhere before.
             let next = if hello.generation == 0 { hello.starts[0].from } else { hello.first };
             let read = Read { starts: vec![last], next };
-            Site::new(Cursor { generation: 0, read, given_up: Vec::new(), lost: 0 }, 0)
+            Site::new(Cursor { generation: 0, read, given_up: Vec::new(), lost: 0 })
         });
         let say = |answer| Action::Say { session, answer };
         let known = &mut site.cursor;
@@ -337,9 +333,9 @@ impl Receiver {
 }
 
 impl Site {
-    fn new(cursor: Cursor, durable_generation: u64) -> Site {
+    fn new(cursor: Cursor) -> Site {
         let (snapshots, kept) = (VecDeque::new(), VecDeque::new());
-        Site { cursor, before: None, durable_generation, session: None, snapshots, kept }
+        Site { durable_generation: cursor.generation, cursor, before: None, session: None, snapshots, kept }
     }
 
     fn is_waiting(&self) -> bool {

@@ -14,6 +14,7 @@ use ef_proto::wire::generated::bridge::bridge_client::BridgeClient;
 use ef_proto::wire::generated::bridge::up::Body;
 use ef_proto::wire::generated::bridge::{Down, Hello, Span, Up};
 use std::collections::{BTreeSet, VecDeque};
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread::JoinHandle;
@@ -195,7 +196,7 @@ impl Uplink {
         for attempt in 0.. {
             let url = self.above.urls[attempt % self.above.urls.len()].clone();
             let mut resumed = false;
-            let ended = self.talk(&url, &mut resumed).await;
+            let Err(ended) = self.talk(&url, &mut resumed).await;
             self.sender.step(Event::Lost);
             self.share.rest();
             let why = match &ended {
@@ -229,15 +230,7 @@ impl Uplink {
         Up { body: Some(Body::Hello(Hello { silent: lock(&self.progress.state).silent.clone(), ..hello })) }
     }
 
-    /// Runs one connection to its end. `resumed`: whether rows could be sent.
-    async fn talk(&mut self, url: &str, resumed: &mut bool) -> Ended {
-        match self.try_talk(url, resumed).await {
-            Ok(()) => Ended::ForNow("it has ended the connection".into()),
-            Err(ended) => ended,
-        }
-    }
-
-    async fn try_talk(&mut self, url: &str, resumed: &mut bool) -> std::result::Result<(), Ended> {
+    async fn talk(&mut self, url: &str, resumed: &mut bool) -> std::result::Result<Infallible, Ended> {
         let endpoint = Endpoint::from_shared(url.to_owned()).invalid(|| format!("address `{url}`"))?;
         let endpoint = endpoint.connect_timeout(CONNECT).tcp_nodelay(true);
         // Detects a broken connection on which nothing is sent.
@@ -333,7 +326,7 @@ impl Uplink {
                 answer = answers.message() => match answer.map_err(refused)? {
                     Some(Down { answer: Some(answer) }) => actions.extend(self.sender.step(Event::Answered(answer))),
                     Some(Down { answer: None }) => return Err(Ended::ForNow("it answers what this version does not know".into())),
-                    None => return Ok(()),
+                    None => return Err(Ended::ForNow("it has ended the connection".into())),
                 },
                 () = self.progress.changed.notified() => {}
             }

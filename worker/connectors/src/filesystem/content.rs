@@ -5,6 +5,7 @@
 
 use super::bytes::Bytes;
 use super::listing::{self, Codec, File};
+use super::reader;
 use ef_proto::connector::Format;
 use ef_proto::schema::Field;
 use serde::{Deserialize, Serialize};
@@ -117,16 +118,8 @@ pub(super) fn first_row(file: &File, top: &Top) -> Option<u32> {
 /// Whether the decompressed content of a file begins with `length` bytes of this crc32. None: the content is still
 /// shorter.
 pub(super) fn unpacks_to(file: &File, (length, crc32): (u64, u32)) -> Option<bool> {
-    let mut input = Bytes::open(Arc::new(listing::open(&file.path).ok()?), true, file.codec, 0).ok()?;
-    let mut bytes = vec![0; length as usize];
-    let mut have = 0;
-    while have < bytes.len() {
-        match input.read(&mut bytes[have..]) {
-            Ok(0) | Err(_) => return None,
-            Ok(count) => have += count,
-        }
-    }
-    Some(crc32fast::hash(&bytes) == crc32)
+    let (bytes, _) = reader::head(file, Arc::new(listing::open(&file.path).ok()?), length as usize);
+    (bytes.len() as u64 == length).then(|| crc32fast::hash(&bytes) == crc32)
 }
 
 /// Whether the trailer of a compressed file gives its content `length` bytes. Files with several members do not have

@@ -1,11 +1,12 @@
 //! Which files a path means, in the order of their names, and what identifies each of them.
 
 use crate::error::{Context, Error, Result};
+use crate::journal::read_at;
 use ef_proto::connector::Compression;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
@@ -90,17 +91,7 @@ pub(super) fn open(path: &str) -> io::Result<fs::File> {
 
 /// Length and crc32 of the first `length` bytes. Does not move the read position.
 pub(super) fn head(file: &fs::File, length: u64) -> io::Result<(u64, u32)> {
-    let mut bytes = vec![0; length as usize];
-    let mut read = 0;
-    while read < bytes.len() {
-        match file.read_at(&mut bytes[read..], read as u64) {
-            Ok(0) => break,
-            Ok(count) => read += count,
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok((length, crc32fast::hash(&bytes[..read])))
+    Ok((length, crc32fast::hash(&read_at(file, 0, length as usize)?)))
 }
 
 /// How a listing treats missing files.

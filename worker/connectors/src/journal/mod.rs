@@ -27,6 +27,7 @@ pub mod rules {
 
 pub use book::Size;
 pub use chunk::{CHUNK_HEAD, Head, body, is_whole, seal, seal_filled};
+pub(crate) use disk::read as read_at;
 pub use disk::{Directory, Disk};
 pub use open::{Found, Opened, Syncs};
 pub use reader::Reader;

@@ -119,10 +119,7 @@ impl FilesystemSource {
             return;
         }
         if let Some(oldest) = self.inputs.iter_mut().filter(closable).min_by_key(|input| input.used) {
-            oldest.handle = None;
-            if let Some(lane) = &mut oldest.lane {
-                lane.reader = None;
-            }
+            oldest.close();
         }
     }
 }

@@ -99,21 +99,18 @@ impl FilesystemSource {
                 let in_file = chunk.start == 0 || self.scouting.is_some();
                 let first = decoded.nulled.first.filter(|_| !std::mem::replace(&mut self.field_error_told, true));
                 self.field_errors += decoded.nulled.fields;
+                let mut line_of = |error: &DecodeError| match in_file {
+                    true => Ok(lines + error.line + 1),
+                    false => input.lines.at(from + error.offset as u64, &input.file.path),
+                };
                 if let Some(error) = first {
-                    let line = if in_file {
-                        lines + error.line + 1
-                    } else {
-                        input.lines.at(from + error.offset as u64, &input.file.path)?
-                    };
+                    let line = line_of(&error)?;
                     self.field_error = Some(format!("{} line {line}: {error}", input.file.path));
                 }
                 match decoded.stop {
                     Stop::Full => break,
                     Stop::Bad(error) => {
-                        let line = match in_file {
-                            true => lines + error.line + 1,
-                            false => input.lines.at(from + error.offset as u64, &input.file.path)?,
-                        };
+                        let line = line_of(&error)?;
                         self.bad_row(index, line, error)?;
                         if self.errors.len() >= ERRORS_MAX {
                             break;
