@@ -152,18 +152,18 @@ impl Column {
 
     fn integers(&self, rows: &Range<u64>, nulls: Option<NullBuffer>, value: impl Fn(u64) -> i64) -> Result<ArrayRef> {
         Ok(match &self.ty {
-            DataType::Int8 => primitive::<Int8Type>(rows, nulls, |row| value(row) as i8),
-            DataType::Int16 => primitive::<Int16Type>(rows, nulls, |row| value(row) as i16),
-            DataType::Int32 => primitive::<Int32Type>(rows, nulls, |row| value(row) as i32),
-            DataType::Int64 => primitive::<Int64Type>(rows, nulls, value),
+            DataType::Int8 => primitive::<Int8Type>(rows.clone(), nulls, |row| value(row) as i8),
+            DataType::Int16 => primitive::<Int16Type>(rows.clone(), nulls, |row| value(row) as i16),
+            DataType::Int32 => primitive::<Int32Type>(rows.clone(), nulls, |row| value(row) as i32),
+            DataType::Int64 => primitive::<Int64Type>(rows.clone(), nulls, value),
             _ => return Err(self.unfit()),
         })
     }
 
     fn floats(&self, rows: &Range<u64>, nulls: Option<NullBuffer>, value: impl Fn(u64) -> f64) -> Result<ArrayRef> {
         Ok(match &self.ty {
-            DataType::Float32 => primitive::<Float32Type>(rows, nulls, |row| value(row) as f32),
-            DataType::Float64 => primitive::<Float64Type>(rows, nulls, value),
+            DataType::Float32 => primitive::<Float32Type>(rows.clone(), nulls, |row| value(row) as f32),
+            DataType::Float64 => primitive::<Float64Type>(rows.clone(), nulls, value),
             DataType::Decimal { precision, scale } => {
                 let limit = 10i128.pow(*precision as u32) - 1;
                 let unit = 10f64.powi(*scale as i32);
@@ -201,11 +201,11 @@ impl Column {
 }
 
 fn primitive<T: ArrowPrimitiveType>(
-    rows: &Range<u64>,
+    inputs: impl Iterator<Item = u64>,
     nulls: Option<NullBuffer>,
     value: impl Fn(u64) -> T::Native,
 ) -> ArrayRef {
-    let values: Vec<T::Native> = rows.clone().map(value).collect();
+    let values: Vec<T::Native> = inputs.map(value).collect();
     Arc::new(PrimitiveArray::<T>::new(values.into(), nulls))
 }
 
@@ -289,22 +289,14 @@ fn any(
     now_ms: i64,
     nulls: Option<NullBuffer>,
 ) -> Result<ArrayRef> {
-    fn ints<T: ArrowPrimitiveType>(
-        seed: u64,
-        numbers: &[u64],
-        nulls: Option<NullBuffer>,
-        value: impl Fn(u64) -> T::Native,
-    ) -> ArrayRef {
-        let values: Vec<T::Native> = numbers.iter().map(|number| value(random(seed, *number))).collect();
-        Arc::new(PrimitiveArray::<T>::new(values.into(), nulls))
-    }
     // Number n has the elements from n * length on.
     let elements = || -> Vec<u64> {
         let length = length as u64;
         numbers.iter().flat_map(|n| (0..length).map(move |i| n.wrapping_mul(length).wrapping_add(i))).collect()
     };
     let offsets = || OffsetBuffer::from_lengths(std::iter::repeat_n(length as usize, numbers.len()));
-    let bits = || -> Vec<u64> { numbers.iter().map(|number| random(seed, *number)).collect() };
+    let drawn = || numbers.iter().map(|number| random(seed, *number));
+    let bits = || -> Vec<u64> { drawn().collect() };
     Ok(match ty {
         DataType::Null => Arc::new(NullArray::new(numbers.len())),
         DataType::Boolean => {
@@ -315,12 +307,12 @@ fn any(
             }
             Arc::new(builder.finish())
         }
-        DataType::Int8 => ints::<Int8Type>(seed, numbers, nulls, |bits| bits as i8),
-        DataType::Int16 => ints::<Int16Type>(seed, numbers, nulls, |bits| bits as i16),
-        DataType::Int32 => ints::<Int32Type>(seed, numbers, nulls, |bits| bits as i32),
-        DataType::Int64 => ints::<Int64Type>(seed, numbers, nulls, |bits| bits as i64),
-        DataType::Float32 => ints::<Float32Type>(seed, numbers, nulls, |bits| unit(bits) as f32),
-        DataType::Float64 => ints::<Float64Type>(seed, numbers, nulls, unit),
+        DataType::Int8 => primitive::<Int8Type>(drawn(), nulls, |bits| bits as i8),
+        DataType::Int16 => primitive::<Int16Type>(drawn(), nulls, |bits| bits as i16),
+        DataType::Int32 => primitive::<Int32Type>(drawn(), nulls, |bits| bits as i32),
+        DataType::Int64 => primitive::<Int64Type>(drawn(), nulls, |bits| bits as i64),
+        DataType::Float32 => primitive::<Float32Type>(drawn(), nulls, |bits| unit(bits) as f32),
+        DataType::Float64 => primitive::<Float64Type>(drawn(), nulls, unit),
         DataType::Decimal { precision, scale } => {
             let limit = 10i128.pow((*precision).min(18) as u32) as u64;
             let values = numbers.iter().map(|number| below(random(seed, *number), limit) as i128);

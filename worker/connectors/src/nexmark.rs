@@ -57,7 +57,8 @@ pub fn source(
     clock: Clock,
 ) -> Result<Box<dyn Source>> {
     let total = spec.events.map(|events| rows_of(spec.table, events));
-    let rows = Events::new(spec, physical)?;
+    let (fields, arrow) = (physical.fields.clone(), physical.to_arrow());
+    let rows = Events { table: spec.table, fields, arrow, model: Model::new(spec), events: Vec::new() };
     Ok(Box::new(Generator::new(rows, total, spec.rows_per_second, place, blobs, clock)?))
 }
 
@@ -98,19 +99,6 @@ struct Events {
     arrow: SchemaRef,
     model: Model,
     events: Vec<u64>,
-}
-
-impl Events {
-    fn new(spec: &Nexmark, physical: &Schema) -> Result<Events> {
-        let model = Model::new(spec);
-        Ok(Events {
-            table: spec.table,
-            fields: physical.fields.clone(),
-            arrow: physical.to_arrow(),
-            model,
-            events: Vec::new(),
-        })
-    }
 }
 
 impl Rows for Events {

@@ -147,11 +147,7 @@ impl Reader {
             }
             (Node::Array(node), Values::Array { offsets, items }) => {
                 let before = items.len;
-                loop {
-                    let count = wire.block()?;
-                    if count == 0 {
-                        break;
-                    }
+                while let count @ 1.. = wire.block()? {
                     for _ in 0..count {
                         let index = items.len - before;
                         self.value(node, wire, items).map_err(|problem| problem.at_index(index))?;
@@ -178,11 +174,7 @@ impl Reader {
         let before = keys.len;
         let items_left = wire.items_left;
         let mut entries: Vec<(&[u8], usize)> = Vec::new();
-        loop {
-            let count = wire.block()?;
-            if count == 0 {
-                break;
-            }
+        while let count @ 1.. = wire.block()? {
             for _ in 0..count {
                 let key = wire.bytes()?;
                 std::str::from_utf8(key).map_err(|e| problem(format!("a key is not UTF-8: {e}")))?;

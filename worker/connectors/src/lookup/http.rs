@@ -13,7 +13,7 @@ use crate::net::http::{self, Body};
 use crate::net::request;
 use crate::net::retry::{Attempts, Policy, chance};
 use crate::sync::lock;
-use ef_proto::connector::lookup::{HttpLookup, UrlPiece, url_pieces};
+use ef_proto::connector::lookup::{HttpLookup, LookupOptions, UrlPiece, url_pieces};
 use ef_proto::plan::LookupJoin;
 use ef_proto::rpc::ObstacleKind;
 use ef_proto::secret::{Revealed, Template};
@@ -30,11 +30,8 @@ struct Http {
     client: Client,
     headers: HeaderMap,
     address: Address,
-    policy: Policy,
+    options: LookupOptions,
     chance: Mutex<SmallRng>,
-    timeout: Duration,
-    missing_retries: u32,
-    missing_delay: Duration,
     response_bytes_max: usize,
     /// Requests under way, of all batches.
     capacity: Semaphore,
@@ -60,11 +57,8 @@ pub(super) fn driver(
         client: http::client(guard, in_flight_max, connect, request, &place.table)?,
         headers,
         address: Address::new(options, spec, place, guard)?,
-        policy: Policy { retries_max: Some(spec.options.max_retries) },
+        options: spec.options.clone(),
         chance: Mutex::new(chance(place)),
-        timeout: Duration::from_millis(spec.options.timeout_ms),
-        missing_retries: spec.options.missing_retries,
-        missing_delay: Duration::from_millis(spec.options.missing_delay_ms),
         response_bytes_max: options.response_bytes_max as usize,
         capacity: Semaphore::new(in_flight_max),
         in_flight_max,
@@ -192,9 +186,9 @@ impl Http {
     async fn fetch(&self, key: &[String]) -> Result<Raw> {
         let url = self.address.of(key).map_err(Error::invalid)?;
         let Some(url) = url else { return Ok(Raw::Missing) };
-        for _ in 0..self.missing_retries {
+        for _ in 0..self.options.missing_retries {
             match self.answer_of(&url).await? {
-                Raw::Missing => tokio::time::sleep(self.missing_delay).await,
+                Raw::Missing => tokio::time::sleep(Duration::from_millis(self.options.missing_delay_ms)).await,
                 found => return Ok(found),
             }
         }
@@ -204,7 +198,7 @@ impl Http {
     /// With all attempts, in the time that a key may take.
     async fn answer_of(&self, url: &Url) -> Result<Raw> {
         let attempts = async {
-            let mut attempts = Attempts::new(self.policy);
+            let mut attempts = Attempts::new(Policy { retries_max: Some(self.options.max_retries) });
             loop {
                 let Failure { error, passes, after_ms } = match self.attempt(url).await {
                     Ok(raw) => {
@@ -221,8 +215,8 @@ impl Http {
                 tokio::time::sleep(Duration::from_millis(wait_ms)).await;
             }
         };
-        let waiting = tokio::time::timeout(self.timeout, attempts).await;
-        let late = || Error::new(Code::Unavailable, format!("no answer in {} ms", self.timeout.as_millis()));
+        let waiting = tokio::time::timeout(Duration::from_millis(self.options.timeout_ms), attempts).await;
+        let late = || Error::new(Code::Unavailable, format!("no answer in {} ms", self.options.timeout_ms));
         waiting.unwrap_or_else(|_| Err(late()))
     }
 

@@ -5,6 +5,7 @@ use super::{Answered, Asked, Driver, Held, Raw, Shared, given_up};
 use crate::error::{Code, Error, Result};
 use crate::net::retry::{Attempts, Policy, Trouble, chance};
 use crate::{Clock, Place};
+use ef_proto::connector::lookup::LookupOptions;
 use ef_proto::plan::LookupJoin;
 use ef_proto::rpc::ObstacleKind;
 use rand::Rng;
@@ -25,11 +26,8 @@ pub(crate) trait Server: Send + 'static {
 struct Rounds<S> {
     server: S,
     capacity: usize,
-    policy: Policy,
+    options: LookupOptions,
     chance: SmallRng,
-    timeout_ms: u64,
-    missing_retries: u32,
-    missing_delay_ms: u64,
     clock: Clock,
     shared: Arc<Shared>,
 }
@@ -45,11 +43,8 @@ pub(crate) fn run(
     let mut rounds = Rounds {
         server,
         capacity: spec.options.capacity.max(1) as usize,
-        policy: Policy { retries_max: Some(spec.options.max_retries) },
+        options: spec.options.clone(),
         chance: chance(place),
-        timeout_ms: spec.options.timeout_ms,
-        missing_retries: spec.options.missing_retries,
-        missing_delay_ms: spec.options.missing_delay_ms,
         clock,
         shared: driver.shared.clone(),
     };
@@ -99,12 +94,12 @@ impl<S: Server> Rounds<S> {
     /// Keys without a row are asked for again, as often as the options say.
     fn fetch_again(&mut self, keys: &[&[String]], held: &Held) -> Result<Vec<Raw>> {
         let mut found = self.fetch(keys, held)?;
-        for _ in 0..self.missing_retries {
+        for _ in 0..self.options.missing_retries {
             let missing: Vec<usize> = (0..keys.len()).filter(|at| found[*at] == Raw::Missing).collect();
             if missing.is_empty() {
                 break;
             }
-            self.pause(self.missing_delay_ms)?;
+            self.pause(self.options.missing_delay_ms)?;
             let again: Vec<&[String]> = missing.iter().map(|at| keys[*at]).collect();
             missing.iter().zip(self.fetch(&again, held)?).for_each(|(at, raw)| found[*at] = raw);
         }
@@ -114,7 +109,7 @@ impl<S: Server> Rounds<S> {
     /// With all attempts.
     fn fetch(&mut self, keys: &[&[String]], held: &Held) -> Result<Vec<Raw>> {
         let began_ms = (self.clock)();
-        let mut attempts = Attempts::new(self.policy);
+        let mut attempts = Attempts::new(Policy { retries_max: Some(self.options.max_retries) });
         loop {
             let trouble = match self.server.ask(keys) {
                 Ok(found) => {
@@ -134,8 +129,8 @@ impl<S: Server> Rounds<S> {
                 (Trouble::Never(error), _) => return Err(given_up(&attempts, error)),
             };
             let spent_ms = (self.clock)().saturating_sub(began_ms).max(0) as u64;
-            if spent_ms + wait_ms >= self.timeout_ms {
-                let what = format!("no answer in {} ms, the last error was: {why}", self.timeout_ms);
+            if spent_ms + wait_ms >= self.options.timeout_ms {
+                let what = format!("no answer in {} ms, the last error was: {why}", self.options.timeout_ms);
                 return Err(Error::new(Code::Unavailable, what));
             }
             self.pause(wait_ms)?;

@@ -144,13 +144,10 @@ impl<'a> Wire<'a> {
     }
 
     fn skip_blocks(&mut self, mut item: impl FnMut(&mut Self) -> Parse<()>) -> Parse<()> {
-        loop {
-            let count = self.block()?;
-            if count == 0 {
-                return Ok(());
-            }
+        while let count @ 1.. = self.block()? {
             (0..count).try_for_each(|_| item(self))?;
         }
+        Ok(())
     }
 }
 

@@ -176,15 +176,8 @@ impl Record {
             }
             if input.get(at) != Some(&delimiter) {
                 let end = memchr::memchr(b'\n', &input[at..]).map(|run| at + run + 1);
-                return match end {
-                    Some(end) => {
-                        Split::Broken(end, "after a closing quote, expected a delimiter or the end of the line")
-                    }
-                    None if last => {
-                        Split::Broken(input.len(), "after a closing quote, expected a delimiter or the end of the line")
-                    }
-                    None => Split::Part,
-                };
+                let Some(end) = end.or(last.then_some(input.len())) else { return Split::Part };
+                return Split::Broken(end, "after a closing quote, expected a delimiter or the end of the line");
             }
             let null = !quoted && literal == Some(&input[begin..at]);
             fields.push(Piece { end: content.len(), quoted, null });
