@@ -5,7 +5,6 @@
 
 use crate::schema::{DataType, Field};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 mod bridge;
 mod charset;
@@ -262,10 +261,4 @@ pub enum OnError {
     /// `'ignore-parse-errors'` without an error table, as in Flink: a field that cannot be read is NULL, and counted. A
     /// row that is no record at all, or has such a field in a NOT NULL column, is skipped, and counted.
     Null,
-}
-
-/// A table as its `CREATE TABLE` declared it: options still as text, for the binder and the parsers here.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct TableOptions {
-    pub options: BTreeMap<String, String>,
 }

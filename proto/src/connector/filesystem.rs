@@ -1,5 +1,6 @@
 //! `'connector' = 'filesystem'`: options for reading and writing files.
 
+use super::option::word_in_any_case;
 use super::options::{OptionError, Options};
 use super::{Compression, FilesystemSink, FilesystemSource, Opt, format, units};
 
@@ -69,11 +70,7 @@ impl Filesystem {
             })
         })?;
         let size = |text: &str| units::parse_memory_bytes(text).filter(|bytes| *bytes >= 1 << 10);
-        let keep_truncated = ON_TRUNCATED.read(options, |text| match text.to_ascii_lowercase().as_str() {
-            "fail" => Some(false),
-            "keep-rows" => Some(true),
-            _ => None,
-        })?;
+        let keep_truncated = ON_TRUNCATED.read(options, word_in_any_case([("fail", false), ("keep-rows", true)]))?;
         let split_bytes = SPLIT_SIZE.get(options, size)?;
         let rolling_bytes = ROLLING_SIZE.get(options, size)?;
         let rolling_interval_ms = ROLLING_INTERVAL.duration_ms(options)?;

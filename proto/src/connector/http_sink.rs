@@ -2,6 +2,7 @@
 //!
 //! Rows are delivered at least once: a request whose answer got lost is sent again, under the same idempotency key.
 
+use super::option::word_in_any_case;
 use super::options::{OptionError, Options};
 use super::{Format, Opt, format, http, units};
 use crate::schema::Schema;
@@ -106,9 +107,7 @@ impl HttpMethod {
 impl HttpSink {
     pub(super) fn parse(options: &mut Options, schema: &Schema) -> Result<(HttpSink, Format), OptionError> {
         let url = http::url(options, &http::URL)?;
-        let method = METHOD.get(options, |text| {
-            [HttpMethod::Post, HttpMethod::Put].into_iter().find(|method| method.name().eq_ignore_ascii_case(text))
-        })?;
+        let method = METHOD.get(options, word_in_any_case([("POST", HttpMethod::Post), ("PUT", HttpMethod::Put)]))?;
         let format = json(options, schema)?;
         let batch_rows = BATCH_ROWS.get(options, units::parse_count)?;
         let is_asked_for = BATCH_FORMAT.peek(options).is_some();

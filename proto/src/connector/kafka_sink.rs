@@ -4,6 +4,7 @@
 //! `'sink.delivery-guarantee'` is `at-least-once`.
 
 use super::kafka::{KEY_FIELDS, KEY_FORMAT, KEY_PREFIX, TOPIC, VALUE_FIELDS, VALUE_FORMAT};
+use super::option::word_in_any_case;
 use super::options::{OptionError, Options};
 use super::{Format, KafkaClient, Opt, format};
 use crate::schema::Schema;
@@ -140,11 +141,7 @@ impl KafkaSink {
                 format!("option 'key.fields': column '{bare}' does not begin with 'key.fields-prefix' '{key_prefix}'");
             return Err(KEY_FIELDS.error(options, what));
         }
-        let value_has_key = VALUE_FIELDS.get(options, |text| match text.to_ascii_uppercase().as_str() {
-            "ALL" => Some(true),
-            "EXCEPT_KEY" => Some(false),
-            _ => None,
-        })?;
+        let value_has_key = VALUE_FIELDS.get(options, word_in_any_case([("ALL", true), ("EXCEPT_KEY", false)]))?;
         if !key_prefix.is_empty() && value_has_key {
             let what = "option 'key.fields-prefix' is given, expected 'value.fields-include' to be 'EXCEPT_KEY'";
             return Err(KEY_PREFIX.error(options, what));

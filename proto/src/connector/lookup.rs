@@ -4,6 +4,7 @@
 //!
 //! Whether a server is there is the worker's business.
 
+use super::option::word_in_any_case;
 use super::options::{OptionError, Options};
 use super::{
     DescribedLookup, Format, Json, OnError, Opt, RedisMode, RedisServer, format, http, http_sink, redis, redis_sink,
@@ -154,11 +155,7 @@ pub struct LookupCache {
 impl LookupOptions {
     /// `capacity`, `timeout_ms`: the job's, for tables without these options.
     pub fn parse(options: &mut Options, capacity: u32, timeout_ms: u64) -> Result<LookupOptions, OptionError> {
-        let partial = CACHE.get(options, |text| match text.to_ascii_uppercase().as_str() {
-            "NONE" => Some(false),
-            "PARTIAL" => Some(true),
-            _ => None,
-        })?;
+        let partial = CACHE.get(options, word_in_any_case([("NONE", false), ("PARTIAL", true)]))?;
         let of_cache = [CACHE_ROWS, CACHE_BYTES, EXPIRE_AFTER_WRITE, EXPIRE_AFTER_ACCESS, CACHE_MISSING];
         let given = of_cache.iter().find(|option| option.peek(options).is_some());
         if let Some(option) = given.filter(|_| !partial) {

@@ -567,18 +567,7 @@ fn broker(url: &str) -> Option<MqttBroker> {
         _ => return None,
     };
     let authority = rest.strip_suffix('/').unwrap_or(rest);
-    let default = if tls { 8883 } else { 1883 };
-    let port = |text: &str| text.parse().ok().filter(|port: &u16| *port > 0);
-    let (host, port) = if let Some(bracketed) = authority.strip_prefix('[') {
-        let (host, after) = bracketed.split_once(']')?;
-        let given = after.strip_prefix(':').map(port);
-        (host, if after.is_empty() { default } else { given?? })
-    } else {
-        match authority.split_once(':') {
-            Some((host, text)) => (host, port(text)?),
-            None => (authority, default),
-        }
-    };
+    let (host, port) = units::host_and_port(authority, if tls { 8883 } else { 1883 })?;
     let accepted = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '%');
     (!host.is_empty() && host.chars().all(accepted)).then(|| MqttBroker { host: host.to_owned(), port, tls })
 }

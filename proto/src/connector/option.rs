@@ -175,3 +175,8 @@ impl<N: AsRef<str>> Opt<N> {
 pub(super) fn word<T: Clone, const W: usize>(words: [(&str, T); W]) -> impl Fn(&str) -> Option<T> {
     move |text| words.iter().find(|(word, _)| *word == text).map(|(_, value)| value.clone())
 }
+
+/// As [`word`], in capital or small letters.
+pub(super) fn word_in_any_case<T: Clone, const W: usize>(words: [(&str, T); W]) -> impl Fn(&str) -> Option<T> {
+    move |text| words.iter().find(|(word, _)| word.eq_ignore_ascii_case(text)).map(|(_, value)| value.clone())
+}

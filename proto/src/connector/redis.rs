@@ -1,6 +1,7 @@
 //! Options of `'connector' = 'redis'` that sinks and lookups share: the server, the login, and how a key is made of values.
 
 use super::options::{OptionError, Options};
+use super::units::host_and_port;
 use super::{Opt, format, http_sink, parse_duration_ms, redis_sink as sink};
 use crate::secret::Template;
 use serde::{Deserialize, Serialize};
@@ -107,18 +108,8 @@ fn address(url: &str) -> Option<(bool, String, u16, u32)> {
     };
     let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
     let database = if database.is_empty() { 0 } else { database.parse().ok()? };
-    let (host, port) = match authority.strip_prefix('[') {
-        Some(six) => {
-            let (host, port) = six.split_once(']')?;
-            (host, if port.is_empty() { None } else { Some(port.strip_prefix(':')?) })
-        }
-        None => match authority.split_once(':') {
-            Some((host, port)) => (host, Some(port)),
-            None => (authority, None),
-        },
-    };
+    let (host, port) = host_and_port(authority, 6379)?;
     let legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':');
-    let port = port.map_or(Some(6379), |port| port.parse().ok().filter(|port| *port > 0))?;
     (!host.is_empty() && host.chars().all(legal)).then(|| (tls, host.to_owned(), port, database))
 }
 

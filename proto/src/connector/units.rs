@@ -106,6 +106,16 @@ fn number_and_unit(text: &str) -> Option<(u64, String)> {
     Some((text[..end].parse().ok()?, text[end..].trim().to_lowercase()))
 }
 
+/// `host`, `host:port` or `[::1]:port`. The caller checks the characters of the host.
+pub(super) fn host_and_port(authority: &str, default_port: u16) -> Option<(&str, u16)> {
+    let (host, port) = match authority.strip_prefix('[') {
+        Some(bracketed) => bracketed.split_once(']')?,
+        None => authority.split_at(authority.find(':').unwrap_or(authority.len())),
+    };
+    let port = if port.is_empty() { default_port } else { port.strip_prefix(':')?.parse().ok()? };
+    (port > 0).then_some((host, port))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
