@@ -230,6 +230,7 @@ impl Uplink {
         Up { body: Some(Body::Hello(Hello { silent: lock(&self.progress.state).silent.clone(), ..hello })) }
     }
 
+    /// Runs one connection to its end. `resumed`: whether rows could be sent.
     async fn talk(&mut self, url: &str, resumed: &mut bool) -> std::result::Result<Infallible, Ended> {
         let endpoint = Endpoint::from_shared(url.to_owned()).invalid(|| format!("address `{url}`"))?;
         let endpoint = endpoint.connect_timeout(CONNECT).tcp_nodelay(true);

@@ -23,7 +23,6 @@ use ef_proto::schema::Field;
 
 pub use avro::{RegistryError, SchemaRegistry};
 pub(crate) use charset::document;
-
 pub use decode::{DecodeError, Decoded, Decoder, ErrorRows, Form, Head, Nulled, Resumed, Stop, decoder, registered};
 pub(crate) use scalar::expected;
 

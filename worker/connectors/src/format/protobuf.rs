@@ -12,7 +12,6 @@ use crate::time::civil;
 use ef_proto::connector::protobuf::{self, Enum, Kind, Message, MessageField, Shape, Target, Unset};
 use ef_proto::connector::{OnError, Protobuf as Options};
 use ef_proto::schema::{Schema, Unit};
-
 use wire::Wire;
 
 #[cfg(test)]
@@ -221,7 +220,6 @@ fn write_field(
     slot: Slot,
     input: &[u8],
     entries: std::ops::Range<usize>,
-
     scratch: &mut Scratch,
 ) -> Parse<()> {
     let read_defaults = scratch.read_defaults;

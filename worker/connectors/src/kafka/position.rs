@@ -146,6 +146,17 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
+    fn stored_entry_keeps_its_names() {
+        let all =
+            format!(r#"{{"topic":"t","partition":1,"next":7,"end":9,"topic_id":"{:032x}","leader_epoch":3}}"#, 42);
+        for text in [all.as_str(), r#"{"topic":"t","partition":1,"next":7}"#] {
+            let entry: Entry = serde_json::from_str(text).expect("reads");
+            assert_eq!((entry.of.number, entry.progress.next), (1, 7));
+            assert_eq!(serde_json::to_string(&entry).expect("writes"), text);
+        }
+    }
+
+    #[test]
     fn blobs_of_other_versions_and_damaged_ones_are_told() {
         let blob = br#"{"version":7,"index":0,"parallelism":1,"started":true,"partitions":[]}"#;
         let error = Restored::read(&[blob.to_vec()]).expect_err("another version");

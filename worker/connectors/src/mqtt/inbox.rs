@@ -98,7 +98,8 @@ impl Inbox {
         Action::Record
     }
 
-    /// The broker has sent a message once for each matching filter. This copy is acknowledged and dropped.
+    /// Queues the acknowledgement of a message. Called alone for a copy, which is dropped: the broker may send a message
+    /// once for each matching filter.
     #[inline]
     pub fn owe(&mut self, qos: u8, pkid: u16) {
         match qos {

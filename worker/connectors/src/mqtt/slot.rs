@@ -106,15 +106,14 @@ impl Slot {
         let mut emit_from = position;
         if let Some(directory) = directory {
             let opened = open_log(&name, &directory, options, place, old)?;
+            let journal = &opened.journal;
             emit_from = match old {
-                Some(old) if old.log == Some(opened.journal.id()) => position.max(opened.journal.first()),
-                Some(_) => opened.journal.first(),
-                None => covered::read(&directory, opened.journal.id())
-                    .unwrap_or(0)
-                    .clamp(opened.journal.first(), opened.journal.next()),
+                Some(old) if old.log == Some(journal.id()) => position.max(journal.first()),
+                Some(_) => journal.first(),
+                None => covered::read(&directory, journal.id()).unwrap_or(0).clamp(journal.first(), journal.next()),
             };
-            keep = old.map_or(opened.journal.first(), |old| old.keep).clamp(opened.journal.first(), emit_from);
-            start = (opened.journal.next(), opened.outstanding().clone());
+            keep = old.map_or(journal.first(), |old| old.keep).clamp(journal.first(), emit_from);
+            start = (journal.next(), opened.outstanding().clone());
             reader = Some(Reader::new(directory.clone()));
             kept_in = Some(directory);
             log = Some(opened);

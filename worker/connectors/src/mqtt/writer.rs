@@ -6,7 +6,7 @@
 use super::log::record::Outstanding;
 use super::log::{Appended, Log};
 use super::shared::{Held, Shared};
-use crate::journal::{Disk, Head};
+use crate::journal::{Disk, Head, Journal};
 use crate::metrics::Reporter;
 use crate::room::Room;
 use ef_proto::rpc::ObstacleKind;
@@ -48,41 +48,42 @@ pub fn run<D: Disk>(
         let Work::Chunk(chunk, outstanding) = work else { continue };
         loop {
             let floor = shared.floor();
-            let (kind, lack) = if room.intake(log.journal.bytes(), unread(&log, shared.read())) < chunk.len() as u64 {
-                (ObstacleKind::Disk, room.shortage())
-            } else {
-                match log.append(&chunk, &outstanding) {
-                    Appended::Durable(end) => {
-                        if std::mem::take(&mut broken) {
-                            tracing::warn!("{name}: the ingest log can be written again");
+            let (kind, lack) =
+                if room.intake(log.journal.bytes(), unread(&log.journal, shared.read())) < chunk.len() as u64 {
+                    (ObstacleKind::Disk, room.shortage())
+                } else {
+                    match log.append(&chunk, &outstanding) {
+                        Appended::Durable(end) => {
+                            if std::mem::take(&mut broken) {
+                                tracing::warn!("{name}: the ingest log can be written again");
+                            }
+                            room.changed(&mut held, log.journal.bytes());
+                            shared.short.set(false);
+                            disk.clear();
+                            let first = Head::read(&chunk).map_or(end, |head| head.first);
+                            shared.publish(Held { first, end, bytes: Arc::new(chunk) }, true);
+                            if reports.blocking_send(Report::Durable(end)).is_err() {
+                                return;
+                            }
+                            break;
                         }
-                        room.changed(&mut held, log.journal.bytes());
-                        shared.short.set(false);
-                        disk.clear();
-                        let first = Head::read(&chunk).map_or(end, |head| head.first);
-                        shared.publish(Held { first, end, bytes: Arc::new(chunk) }, true);
-                        if reports.blocking_send(Report::Durable(end)).is_err() {
-                            return;
+                        Appended::Full => (ObstacleKind::Room, "its log is full ('ingest.log.max-size')".into()),
+                        // The log ends where it did before the chunk.
+                        Appended::Failed(_, error) if error.kind() == ErrorKind::StorageFull => {
+                            (ObstacleKind::Disk, room.shortage())
                         }
-                        break;
-                    }
-                    Appended::Full => (ObstacleKind::Room, "its log is full ('ingest.log.max-size')".into()),
-                    // The log ends where it did before the chunk.
-                    Appended::Failed(_, error) if error.kind() == ErrorKind::StorageFull => {
-                        (ObstacleKind::Disk, room.shortage())
-                    }
-                    Appended::Failed(next, error) => {
-                        tracing::error!("{name}: cannot write the ingest log: {error}; nothing is acknowledged");
-                        broken = true;
-                        disk.meets(ObstacleKind::Disk, format!("its ingest log cannot be written: {error}"));
-                        let outstanding = log.outstanding().clone();
-                        if reports.blocking_send(Report::Lost { next, outstanding }).is_err() {
-                            return;
+                        Appended::Failed(next, error) => {
+                            tracing::error!("{name}: cannot write the ingest log: {error}; nothing is acknowledged");
+                            broken = true;
+                            disk.meets(ObstacleKind::Disk, format!("its ingest log cannot be written: {error}"));
+                            let outstanding = log.outstanding().clone();
+                            if reports.blocking_send(Report::Lost { next, outstanding }).is_err() {
+                                return;
+                            }
+                            break;
                         }
-                        break;
                     }
-                }
-            };
+                };
             disk.meets(kind, lack.as_str());
             if !shared.short.get() {
                 shared.short.set(true);
@@ -106,10 +107,9 @@ pub fn run<D: Disk>(
 }
 
 /// Approximate bytes of the records from `read` on, assuming that all have the same size.
-fn unread<D: Disk>(log: &Log<D>, read: u64) -> u64 {
-    let (all, unread) =
-        (log.journal.next() - log.journal.first(), log.journal.next().saturating_sub(read.max(log.journal.first())));
-    (u128::from(log.journal.bytes()) * u128::from(unread) / u128::from(all.max(1))) as u64
+fn unread<D: Disk>(log: &Journal<D>, read: u64) -> u64 {
+    let (all, unread) = (log.next() - log.first(), log.next().saturating_sub(read.max(log.first())));
+    (u128::from(log.bytes()) * u128::from(unread) / u128::from(all.max(1))) as u64
 }
 
 fn trim<D: Disk>(name: &str, log: &mut Log<D>, shared: &Shared) {

@@ -149,7 +149,7 @@ impl Writer<'_> {
 }
 
 fn mismatch() -> Box<Problem> {
-    problem("a column of another type arrived at the encoder".into())
+    problem("a column of another type arrived at the encoder")
 }
 
 fn whole(values: &Values, row: usize) -> Option<i64> {

@@ -6,7 +6,7 @@
 //! their numbers mean is in the schema that a message has beside its payload, or in an option.
 
 use super::super::column::{Column, Values};
-use super::super::records::{NulledFields, Parse, Problem, Record, Records, problem};
+use super::super::records::{NulledFields, Parse, Record, Records, problem};
 use super::super::spelling::Spelling;
 use super::cursor::Cursor;
 use super::{Keys, connect, value};
@@ -212,8 +212,9 @@ impl Debezium {
             .map_err(|problem| problem.within(name))?;
         if cursor.nulled > 0 {
             nulled.fields += cursor.nulled;
-            let problem = cursor.first_nulled.take().filter(|_| nulled.first.is_none());
-            nulled.first = problem.map(|problem| problem.within(name)).or(nulled.first.take());
+            if nulled.first.is_none() {
+                nulled.first = cursor.first_nulled.map(|problem| problem.within(name));
+            }
         }
         let Values::Int8(kinds) = &mut op.values else { return Err(problem("the kind of a row is no TINYINT")) };
         kinds.push(kind as i8);
