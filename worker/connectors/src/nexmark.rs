@@ -57,8 +57,7 @@ pub fn source(
     clock: Clock,
 ) -> Result<Box<dyn Source>> {
     let total = spec.events.map(|events| rows_of(spec.table, events));
-    let (fields, arrow) = (physical.fields.clone(), physical.to_arrow());
-    let rows = Events { table: spec.table, fields, arrow, model: Model::new(spec), events: Vec::new() };
+    let rows = Events::new(spec, physical);
     Ok(Box::new(Generator::new(rows, total, spec.rows_per_second, place, blobs, clock)?))
 }
 
@@ -99,6 +98,13 @@ struct Events {
     arrow: SchemaRef,
     model: Model,
     events: Vec<u64>,
+}
+
+impl Events {
+    fn new(spec: &Nexmark, physical: &Schema) -> Events {
+        let (fields, arrow) = (physical.fields.clone(), physical.to_arrow());
+        Events { table: spec.table, fields, arrow, model: Model::new(spec), events: Vec::new() }
+    }
 }
 
 impl Rows for Events {

@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn copy_is_acknowledged_and_not_recorded() {
         let mut inbox = Inbox::new(3, Outstanding::new());
-        (0..=2).for_each(|qos| inbox.copy(qos, 5));
+        (0..=2).for_each(|qos| inbox.owe(qos, 5));
         assert_eq!(inbox.step(Event::Durable(3)), [Action::Send(Ack::Puback, 5), Action::Send(Ack::Pubrec, 5)]);
         assert_eq!((inbox.next(), inbox.step(Event::Released { pkid: 5 })), (3, vec![]));
         assert_eq!(inbox.step(Event::Durable(3)), [Action::Send(Ack::Pubcomp, 5)]);

@@ -73,7 +73,7 @@ fn a_flat_table_has_the_rows_of_the_nested_one() {
 
 #[test]
 fn shares_of_events_bids_and_prices_follow_the_model() {
-    let mut events = Events::new(&spec(None, 0), &Schema::new(Nexmark::columns(None))).expect("opens");
+    let mut events = Events::new(&spec(None, 0), &Schema::new(Nexmark::columns(None)));
     let batch = events.make(100_000..200_000, 0, 0).expect("makes");
     let kinds = batch.column(0).as_primitive::<Int32Type>();
     let count = |kind| kinds.values().iter().filter(|k| **k == kind).count();
