@@ -57,7 +57,7 @@ pub fn source(
     clock: Clock,
 ) -> Result<Box<dyn Source>> {
     let total = spec.events.map(|events| rows_of(spec.table, events));
-    let rows = Events::new(spec, physical)?;
+    let rows = Events::new(spec, physical);
     Ok(Box::new(Generator::new(rows, total, spec.rows_per_second, place, blobs, clock)?))
 }
 
@@ -101,15 +101,9 @@ struct Events {
 }
 
 impl Events {
-    fn new(spec: &Nexmark, physical: &Schema) -> Result<Events> {
-        let model = Model::new(spec);
-        Ok(Events {
-            table: spec.table,
-            fields: physical.fields.clone(),
-            arrow: physical.to_arrow(),
-            model,
-            events: Vec::new(),
-        })
+    fn new(spec: &Nexmark, physical: &Schema) -> Events {
+        let (fields, arrow) = (physical.fields.clone(), physical.to_arrow());
+        Events { table: spec.table, fields, arrow, model: Model::new(spec), events: Vec::new() }
     }
 }
 

@@ -5,6 +5,7 @@
 
 use crate::error::{Code, Error, Result};
 use crate::secrets::Secrets;
+use crate::sync::lock;
 use ef_proto::connector::KafkaClient;
 use ef_proto::connector::kafka::{For, parse_jaas};
 use rdkafka::client::ClientContext;
@@ -12,8 +13,8 @@ use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::consumer::ConsumerContext;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::topic_partition_list::TopicPartitionList;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 /// How long a call waits for a broker, unless `properties.default.api.timeout.ms` or `.request.timeout.ms` is set.
 pub const API_TIMEOUT_MS: u64 = 30_000;
@@ -85,7 +86,7 @@ pub fn explain_code(code: RDKafkaErrorCode, what: &str, bootstrap: &str, last: O
             because(last)
         )),
         code if is_silence(code) => match last {
-            Some(report) if report.is_refusal() => explain_code(report.code, what, bootstrap, Some(report)),
+            Some(report) if is_refusal(report.code) => explain_code(report.code, what, bootstrap, Some(report)),
             last => {
                 Error::new(Code::Unavailable, format!("{what}: no broker of {bootstrap} answered{}", because(last)))
             }
@@ -110,7 +111,21 @@ pub fn is_silence(code: RDKafkaErrorCode) -> bool {
     )
 }
 
-fn because(last: Option<&Report>) -> String {
+/// Whether the error is permanent.
+pub fn is_refusal(code: RDKafkaErrorCode) -> bool {
+    use RDKafkaErrorCode as E;
+    matches!(
+        code,
+        E::Authentication
+            | E::SaslAuthenticationFailed
+            | E::TopicAuthorizationFailed
+            | E::GroupAuthorizationFailed
+            | E::ClusterAuthorizationFailed
+            | E::TransactionalIdAuthorizationFailed
+    )
+}
+
+pub fn because(last: Option<&Report>) -> String {
     last.map_or(String::new(), |report| format!(": {}", report.reason))
 }
 
@@ -121,23 +136,8 @@ pub struct Report {
     pub reason: String,
 }
 
-impl Report {
-    /// Whether the error is permanent.
-    pub fn is_refusal(&self) -> bool {
-        use RDKafkaErrorCode as E;
-        matches!(
-            self.code,
-            E::Authentication
-                | E::SaslAuthenticationFailed
-                | E::TopicAuthorizationFailed
-                | E::GroupAuthorizationFailed
-                | E::ClusterAuthorizationFailed
-                | E::TransactionalIdAuthorizationFailed
-        )
-    }
-}
-
 /// librdkafka's callbacks. They run on the thread that polls the client.
+#[derive(Default)]
 pub struct Context {
     /// `table "t"`: the beginning of each log line.
     name: String,
@@ -151,14 +151,7 @@ pub struct Context {
 
 impl Context {
     pub fn new(name: String, now_ms: i64) -> Context {
-        Context {
-            name,
-            now_ms: AtomicI64::new(now_ms),
-            log: Mutex::default(),
-            last: Mutex::default(),
-            errors: AtomicU64::new(0),
-            commit_failures: AtomicU64::new(0),
-        }
+        Context { name, now_ms: AtomicI64::new(now_ms), ..Context::default() }
     }
 
     pub fn at(&self, now_ms: i64) {
@@ -166,7 +159,7 @@ impl Context {
     }
 
     pub fn last(&self) -> Option<Report> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.last).clone()
     }
 
     /// Errors of connections and requests so far.
@@ -182,7 +175,7 @@ impl Context {
     /// Logs a warning, unless there were too many in this minute.
     pub fn warn(&self, what: &str) {
         let now = self.now_ms.load(Ordering::Relaxed);
-        let Some(left_out) = self.log.lock().unwrap_or_else(PoisonError::into_inner).take(now) else { return };
+        let Some(left_out) = lock(&self.log).take(now) else { return };
         match left_out {
             0 => tracing::warn!("{}: {what}", self.name),
             left_out => tracing::warn!("{}: {what} ({left_out} lines like this were left out)", self.name),
@@ -198,7 +191,7 @@ impl Context {
     pub fn trouble(&self, code: RDKafkaErrorCode, reason: &str) {
         self.errors.fetch_add(1, Ordering::Relaxed);
         let report = Report { code, reason: reason.to_owned() };
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.last);
         // "All brokers are down" follows after the actual reason.
         if code != RDKafkaErrorCode::AllBrokersDown || last.is_none() {
             *last = Some(report);

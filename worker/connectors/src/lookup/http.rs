@@ -12,7 +12,8 @@ use crate::net::guard::Guard;
 use crate::net::http::{self, Body};
 use crate::net::request;
 use crate::net::retry::{Attempts, Policy, chance};
-use ef_proto::connector::lookup::{HttpLookup, UrlPiece, url_pieces};
+use crate::sync::lock;
+use ef_proto::connector::lookup::{HttpLookup, LookupOptions, UrlPiece, url_pieces};
 use ef_proto::plan::LookupJoin;
 use ef_proto::rpc::ObstacleKind;
 use ef_proto::secret::{Revealed, Template};
@@ -21,7 +22,7 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use reqwest::header::{ACCEPT, HeaderMap, HeaderValue};
 use reqwest::{Client, StatusCode, Url};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
@@ -29,11 +30,8 @@ struct Http {
     client: Client,
     headers: HeaderMap,
     address: Address,
-    policy: Policy,
+    options: LookupOptions,
     chance: Mutex<SmallRng>,
-    timeout: Duration,
-    missing_retries: u32,
-    missing_delay: Duration,
     response_bytes_max: usize,
     /// Requests under way, of all batches.
     capacity: Semaphore,
@@ -59,11 +57,8 @@ pub(super) fn driver(
         client: http::client(guard, in_flight_max, connect, request, &place.table)?,
         headers,
         address: Address::new(options, spec, place, guard)?,
-        policy: Policy { retries_max: Some(spec.options.max_retries) },
+        options: spec.options.clone(),
         chance: Mutex::new(chance(place)),
-        timeout: Duration::from_millis(spec.options.timeout_ms),
-        missing_retries: spec.options.missing_retries,
-        missing_delay: Duration::from_millis(spec.options.missing_delay_ms),
         response_bytes_max: options.response_bytes_max as usize,
         capacity: Semaphore::new(in_flight_max),
         in_flight_max,
@@ -191,9 +186,9 @@ impl Http {
     async fn fetch(&self, key: &[String]) -> Result<Raw> {
         let url = self.address.of(key).map_err(Error::invalid)?;
         let Some(url) = url else { return Ok(Raw::Missing) };
-        for _ in 0..self.missing_retries {
+        for _ in 0..self.options.missing_retries {
             match self.answer_of(&url).await? {
-                Raw::Missing => tokio::time::sleep(self.missing_delay).await,
+                Raw::Missing => tokio::time::sleep(Duration::from_millis(self.options.missing_delay_ms)).await,
                 found => return Ok(found),
             }
         }
@@ -203,7 +198,7 @@ impl Http {
     /// With all attempts, in the time that a key may take.
     async fn answer_of(&self, url: &Url) -> Result<Raw> {
         let attempts = async {
-            let mut attempts = Attempts::new(self.policy);
+            let mut attempts = Attempts::new(Policy { retries_max: Some(self.options.max_retries) });
             loop {
                 let Failure { error, passes, after_ms } = match self.attempt(url).await {
                     Ok(raw) => {
@@ -215,18 +210,14 @@ impl Http {
                 if passes {
                     self.shared.server.meets(ObstacleKind::Server, error.message.as_str());
                 }
-                let wait_ms = attempts.failed(after_ms, self.chance());
+                let wait_ms = attempts.failed(after_ms, lock(&self.chance).random());
                 let Some(wait_ms) = wait_ms.filter(|_| passes) else { return Err(given_up(&attempts, error)) };
                 tokio::time::sleep(Duration::from_millis(wait_ms)).await;
             }
         };
-        let waiting = tokio::time::timeout(self.timeout, attempts).await;
-        let late = || Error::new(Code::Unavailable, format!("no answer in {} ms", self.timeout.as_millis()));
+        let waiting = tokio::time::timeout(Duration::from_millis(self.options.timeout_ms), attempts).await;
+        let late = || Error::new(Code::Unavailable, format!("no answer in {} ms", self.options.timeout_ms));
         waiting.unwrap_or_else(|_| Err(late()))
-    }
-
-    fn chance(&self) -> f64 {
-        self.chance.lock().unwrap_or_else(PoisonError::into_inner).random()
     }
 
     async fn attempt(&self, url: &Url) -> std::result::Result<Raw, Failure> {

@@ -94,16 +94,14 @@ impl Inbox {
             return Action::Known;
         }
         self.next += 1;
-        match qos {
-            0 => {}
-            1 => self.owed.push_back((self.next, Ack::Puback, pkid)),
-            _ => self.owed.push_back((self.next, Ack::Pubrec, pkid)),
-        }
+        self.owe(qos, pkid);
         Action::Record
     }
 
-    /// The broker has sent a message once for each matching filter. This copy is acknowledged and dropped.
-    pub fn copy(&mut self, qos: u8, pkid: u16) {
+    /// Queues the acknowledgement of a message. Called alone for a copy, which is dropped: the broker may send a message
+    /// once for each matching filter.
+    #[inline]
+    pub fn owe(&mut self, qos: u8, pkid: u16) {
         match qos {
             0 => {}
             1 => self.owed.push_back((self.next, Ack::Puback, pkid)),
@@ -241,7 +239,7 @@ mod tests {
     #[test]
     fn copy_is_acknowledged_and_not_recorded() {
         let mut inbox = Inbox::new(3, Outstanding::new());
-        (0..=2).for_each(|qos| inbox.copy(qos, 5));
+        (0..=2).for_each(|qos| inbox.owe(qos, 5));
         assert_eq!(inbox.step(Event::Durable(3)), [Action::Send(Ack::Puback, 5), Action::Send(Ack::Pubrec, 5)]);
         assert_eq!((inbox.next(), inbox.step(Event::Released { pkid: 5 })), (3, vec![]));
         assert_eq!(inbox.step(Event::Durable(3)), [Action::Send(Ack::Pubcomp, 5)]);

@@ -8,11 +8,11 @@ mod receive;
 mod words;
 
 use super::inbox::{Action, Event, Inbox};
-use super::link::{Dialler, Link, Trouble, at, read_some, write_some};
+use super::link::{Dialler, Link, Trouble, at};
 use super::log::Log;
 use super::log::record::{Chunk, Outstanding};
 use super::packet;
-use super::shared::{Counters, Held, Shared};
+use super::shared::{Held, Shared};
 use super::writer::{self, Report, Work};
 use crate::Clock;
 use crate::error::{Code, Context, Error, Result};
@@ -20,13 +20,15 @@ use crate::journal::Directory;
 use crate::metrics::{Obstacles, Reporter};
 use crate::net::backoff;
 use crate::room::Room;
+use crate::sync::lock;
 use ef_proto::connector::MqttSource;
 use ef_proto::rpc::ObstacleKind;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::hash::{BuildHasher, RandomState};
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::mpsc::{Receiver, channel};
@@ -159,18 +161,12 @@ impl Ingest {
 impl Drop for Ingest {
     fn drop(&mut self) {
         // Keeps an earlier request to forget the session.
-        self.shared.stop(self.shared.is_forgotten());
+        self.shared.stop(self.shared.forgotten.get());
         self.work = None;
         for thread in self.threads.drain(..).rev() {
             let _ = thread.join();
         }
     }
-}
-
-/// Why a connection ended.
-enum End {
-    Stopped,
-    Trouble(Trouble),
 }
 
 struct Connection {
@@ -211,14 +207,14 @@ struct Connection {
 
 impl Connection {
     fn now_ms(&self) -> i64 {
-        (self.clock.lock().unwrap_or_else(PoisonError::into_inner))()
+        lock(&self.clock)()
     }
 
     async fn run(mut self) {
         // The seed is not the job's name, because the devices of a fleet run jobs with the same name.
         let mut chance = SmallRng::seed_from_u64(RandomState::new().hash_one(0));
         let (mut attempt, mut failures) = (0, 0u32);
-        while !self.shared.is_stopped() {
+        while !self.shared.stopped.get() {
             let shared = self.shared.clone();
             let dialled = tokio::select! {
                 dialled = self.dialler.dial(attempt, false) => dialled,
@@ -227,20 +223,17 @@ impl Connection {
             let trouble = match dialled {
                 Err(trouble) => trouble,
                 Ok(link) => {
-                    Counters::add(&self.shared.counters.connections, 1);
                     let since = self.now_ms();
                     let end = self.serve(link).await;
                     self.inbox.step(Event::Disconnected);
                     if self.now_ms() - since >= GOOD_MS {
                         failures = 0;
                     }
-                    match end {
-                        End::Stopped => return,
-                        End::Trouble(trouble) => trouble,
-                    }
+                    let Err(trouble) = end else { return };
+                    trouble
                 }
             };
-            Counters::add(&self.shared.counters.troubles, 1);
+            self.shared.troubles.fetch_add(1, Ordering::Relaxed);
             if let (Trouble::Lasting(words), false) = (&trouble, self.welcome) {
                 self.shared.fail(Error::invalid(format!("{}: {words}", self.name)));
                 return;
@@ -267,84 +260,47 @@ impl Connection {
         tokio::pin!(until);
         loop {
             self.hand_over();
-            if self.shared.is_stopped() && self.is_written() {
+            if self.shared.stopped.get() && self.is_written() {
                 return true;
             }
             tokio::select! {
-                () = &mut until => return self.shared.is_stopped(),
+                () = &mut until => return self.shared.stopped.get(),
                 () = shared.wake.notified() => {}
                 Some(report) = self.reports.recv() => drop(self.on_report(report)),
             }
         }
     }
 
-    async fn serve(&mut self, link: Link) -> End {
-        let Link { mut reading, mut writing, mut input, ack, keep_alive } = link;
+    /// Receives until the connection fails. Ok: the slot was stopped.
+    async fn serve(&mut self, mut link: Link) -> std::result::Result<(), Trouble> {
         self.skip = 0;
-        let mut out: Vec<u8> = Vec::new();
-        let mut sent = 0;
-        let mut subscribe = self.greet(&ack);
-        let mut heard = Instant::now();
-        let mut timer = tokio::time::interval(keep_alive / 2);
-        timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        timer.reset();
-        let mut unflushed = false;
+        let mut subscribe = self.greet(&link.ack);
         let mut leave_by = None;
         loop {
-            match self.parse(&mut input) {
-                Ok(()) => {}
-                Err(trouble) => return End::Trouble(trouble),
-            }
+            self.parse(&mut link.input)?;
             self.hand_over();
             // Also needed without a new record: an acknowledgement that was lost is sent again.
-            self.acknowledge(self.safe(), &mut out);
+            self.acknowledge(self.safe(), &mut link.out);
             if !self.inbox.hold() {
-                out.extend(subscribe.take().into_iter().flatten());
+                link.out.extend(subscribe.take().into_iter().flatten());
             }
-            self.shed_old_filters(&mut out);
-            if self.shared.is_stopped() {
+            self.shed_old_filters(&mut link.out);
+            if self.shared.stopped.get() {
                 // Received messages are written and acknowledged first: otherwise the broker would send them again.
                 let by = *leave_by.get_or_insert_with(|| Instant::now() + LEAVE);
                 if self.is_written() || Instant::now() >= by {
-                    self.say_goodbye(&out[sent..], &mut reading, &mut writing).await;
-                    return End::Stopped;
+                    self.say_goodbye(link).await;
+                    return Ok(());
                 }
             }
             let open = self.is_open();
-            if sent == out.len() {
-                out.clear();
-                sent = 0;
-            }
             let wake = self.shared.clone();
             tokio::select! {
                 () = wake.wake.notified() => {}
                 () = at(leave_by) => {}
-                Some(report) = self.reports.recv() => {
-                    if let Err(trouble) = self.on_report(report) {
-                        return End::Trouble(trouble);
-                    }
-                }
-                read = read_some(&mut reading, &mut input), if open => match read {
-                    Ok(0) => return End::Trouble(Trouble::Passing(format!("{}: the broker has hung up", self.place()))),
-                    Ok(_) => heard = Instant::now(),
-                    Err(error) => return End::Trouble(Trouble::Passing(format!("{}: {error}", self.place()))),
-                },
-                written = write_some(&mut writing, &out[sent..]), if sent < out.len() || unflushed => match written {
-                    Ok(bytes) => {
-                        unflushed = bytes > 0;
-                        sent += bytes;
-                    }
-                    Err(error) => return End::Trouble(Trouble::Passing(format!("{}: {error}", self.place()))),
-                },
-                _ = timer.tick() => {
-                    // Without reading, a closed connection is not noticed.
-                    if !open {
-                        heard = Instant::now();
-                    } else if heard.elapsed() > keep_alive.mul_f32(1.5) {
-                        let words = format!("{}: nothing heard for {} s", self.place(), heard.elapsed().as_secs());
-                        return End::Trouble(Trouble::Passing(words));
-                    }
-                    out.extend_from_slice(&packet::PINGREQ);
+                Some(report) = self.reports.recv() => self.on_report(report)?,
+                exchanged = link.exchange(open) => {
+                    exchanged.map_err(|why| Trouble::Passing(format!("{}: {why}", self.place())))?;
                 }
             }
         }
@@ -374,14 +330,14 @@ impl Connection {
 
     /// Whether more messages can be received.
     fn is_open(&self) -> bool {
-        let ends = self.shared.is_paused() || self.shared.is_stopped();
+        let ends = self.shared.paused.get() || self.shared.stopped.get();
         !ends && self.chunk.len() < CHUNK_BYTES && (self.work.is_some() || !self.shared.ring_is_full())
     }
 
     /// Hands the open chunk to the writer, if it is idle, or to the task.
     fn hand_over(&mut self) {
-        if self.shared.is_paused() && self.is_written() {
-            self.shared.settled();
+        if self.shared.paused.get() && self.is_written() {
+            self.shared.settled.set(true);
         }
         if self.chunk.is_empty() || self.writing {
             return;
@@ -432,7 +388,7 @@ impl Connection {
                         self.name
                     );
                 }
-                Counters::add(&self.shared.counters.lost, lost);
+                self.shared.lost.fetch_add(lost, Ordering::Relaxed);
                 self.chunk = Chunk::new(next, 0);
                 self.inbox.step(Event::Rewound { next, outstanding });
                 Err(Trouble::Passing("the ingest log cannot be written".into()))
@@ -443,7 +399,7 @@ impl Connection {
 
 /// Returns when the slot is stopped. Other wake-ups are handled when there is a connection.
 async fn stopped(shared: &Shared) {
-    while !shared.is_stopped() {
+    while !shared.stopped.get() {
         shared.wake.notified().await;
     }
 }

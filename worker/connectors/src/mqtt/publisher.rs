@@ -2,20 +2,21 @@
 //! reconnects without end; the task decides how long it waits.
 
 use super::identity::Identity;
-use super::link::{Dialler, Link, Trouble, at, read_some, write_some};
+use super::link::{Dialler, Link, Trouble, at};
 use super::outbox::{Action, Event, Message, Outbox};
 use super::packet::{self, Ack, Frame, PACKET_BYTES, Packet};
 use super::reason;
 use crate::error::{Code, Context, Error, Result};
 use crate::metrics::Reporter;
 use crate::net::backoff;
+use crate::sync::{lock, unpoisoned};
 use bytes::{Buf, BytesMut};
 use ef_proto::rpc::ObstacleKind;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -66,10 +67,6 @@ pub struct Outgoing {
 }
 
 impl Outgoing {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Blocks until there is space. The inner error: the broker has accepted nothing within the timeout.
     pub fn push(&self, message: Message, timeout: Duration) -> Result<std::result::Result<(), usize>> {
         let room = |state: &State| {
@@ -105,7 +102,7 @@ impl Outgoing {
         timeout: Duration,
         until: impl Fn(&State) -> bool,
     ) -> Result<std::result::Result<MutexGuard<'_, State>, usize>> {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         loop {
             if let Some(error) = &state.failed {
                 return Err(error.clone());
@@ -122,8 +119,7 @@ impl Outgoing {
             let taken = state.taken;
             let still =
                 |state: &mut State| state.taken == taken && state.failed.is_none() && !state.left && !until(state);
-            let (after, waited) =
-                self.changed.wait_timeout_while(state, timeout, still).unwrap_or_else(PoisonError::into_inner);
+            let (after, waited) = unpoisoned(self.changed.wait_timeout_while(state, timeout, still));
             state = after;
             if waited.timed_out() {
                 return Ok(Err(state.left()));
@@ -133,30 +129,30 @@ impl Outgoing {
 
     /// Returns the connection's permanent error, if there is one.
     pub fn check(&self) -> Result<()> {
-        self.state().failed.clone().map_or(Ok(()), Err)
+        lock(&self.state).failed.clone().map_or(Ok(()), Err)
     }
 
     pub fn trouble(&self) -> Option<String> {
-        self.state().trouble.clone()
+        lock(&self.state).trouble.clone()
     }
 
     /// Ends all blocked calls.
     pub fn leave(&self) {
-        self.state().left = true;
+        lock(&self.state).left = true;
         self.changed.notify_all();
     }
 
     pub fn stop(&self) {
-        self.state().stopped = true;
+        lock(&self.state).stopped = true;
         self.wake.notify_one();
     }
 
     fn is_stopped(&self) -> bool {
-        self.state().stopped
+        lock(&self.state).stopped
     }
 
     fn fail(&self, error: Error) {
-        self.state().failed.get_or_insert(error);
+        lock(&self.state).failed.get_or_insert(error);
         self.changed.notify_all();
     }
 }
@@ -170,7 +166,7 @@ pub fn start(
     server: Reporter,
 ) -> Result<(Arc<Outgoing>, JoinHandle<()>)> {
     let outgoing = Arc::new(Outgoing::default());
-    outgoing.state().trouble = Some("no answer".into());
+    lock(&outgoing.state).trouble = Some("no answer".into());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.internal(|| "mqtt runtime".into())?;
     let publisher = Publisher {
@@ -239,7 +235,7 @@ impl Publisher {
                 }
                 Ok(link) => {
                     let since = Instant::now();
-                    let Some(trouble) = self.serve(link).await else { return };
+                    let Err(trouble) = self.serve(link).await else { return };
                     if since.elapsed() > Duration::from_secs(10) {
                         failures = 0;
                     }
@@ -250,7 +246,7 @@ impl Publisher {
                 outgoing.fail(Error::invalid(format!("{}: {words}", self.name)));
                 return;
             }
-            outgoing.state().trouble = Some(trouble.words().to_owned());
+            lock(&outgoing.state).trouble = Some(trouble.words().to_owned());
             self.server.meets(ObstacleKind::Server, self.dialler.tell(attempt, &trouble));
             failures = failures.saturating_add(1);
             let wait_ms = backoff::wait_ms(failures, chance.random());
@@ -281,81 +277,51 @@ impl Publisher {
         let _ = tokio::time::timeout(GOODBYE, writing.shutdown()).await;
     }
 
-    /// Sends and receives until the connection fails. None: the sink was dropped.
-    async fn serve(&mut self, link: Link) -> Option<Trouble> {
-        let Link { mut reading, mut writing, mut input, ack, keep_alive } = link;
+    /// Sends and receives until the connection fails. Ok: the sink was dropped.
+    async fn serve(&mut self, mut link: Link) -> std::result::Result<(), Trouble> {
+        let ack = &link.ack;
         if ack.max_qos.is_some_and(|most| most < self.qos) {
             let most = ack.max_qos.unwrap_or(0);
-            return Some(Trouble::Lasting(format!("the broker offers QoS {most} at most, 'qos' is {}", self.qos)));
+            return Err(Trouble::Lasting(format!("the broker offers QoS {most} at most, 'qos' is {}", self.qos)));
         }
         if self.retain && !ack.retain_available {
-            return Some(Trouble::Lasting("the broker retains no messages, 'sink.retain' is 'true'".into()));
+            return Err(Trouble::Lasting("the broker retains no messages, 'sink.retain' is 'true'".into()));
         }
         self.welcome = true;
-        self.outgoing.state().trouble = None;
+        lock(&self.outgoing.state).trouble = None;
         self.server.clear();
         self.outgoing.changed.notify_all();
         self.packet_max = ack.max_packet.map_or(usize::MAX, |max| max as usize);
         let max = ack.receive_max.unwrap_or(u16::MAX).min(self.dialler.connection.inflight);
         tracing::info!("{}: connected", self.name);
-        let (mut out, mut sent, mut unflushed) = (Vec::new(), 0, false);
         self.again_at = None;
         let connected = self.outbox.step(Event::Connected { session: ack.session_present, max });
-        self.carry_out(connected, &mut out);
-        let mut heard = Instant::now();
-        let mut timer = tokio::time::interval(keep_alive / 2);
-        timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        timer.reset();
+        self.carry_out(connected, &mut link.out);
         let outgoing = self.outgoing.clone();
         loop {
-            if let Err(trouble) = self.parse(&mut input, &mut out) {
-                return Some(trouble);
-            }
-            if out.len() - sent < OUT_BYTES {
-                self.take(&mut out);
-            }
-            if sent == out.len() {
-                out.clear();
-                sent = 0;
+            self.parse(&mut link.input, &mut link.out)?;
+            if link.unsent().len() < OUT_BYTES {
+                self.take(&mut link.out);
             }
             tokio::select! {
                 () = outgoing.wake.notified() => {
                     if outgoing.is_stopped() {
                         // Messages that are still in the outbox will not be sent again in this session.
-                        let last = packet::disconnect(self.dialler.connection.version, true);
+                        let last = [link.unsent(), &packet::disconnect(self.dialler.connection.version, true)].concat();
                         let goodbye = async {
-                            writing.write_all(&out[sent..]).await?;
-                            writing.write_all(&last).await?;
-                            writing.shutdown().await
+                            link.writing.write_all(&last).await?;
+                            link.writing.shutdown().await
                         };
                         let _ = tokio::time::timeout(GOODBYE, goodbye).await;
-                        return None;
+                        return Ok(());
                     }
                 }
                 () = at(self.again_at) => {
                     self.again_at = None;
                     let actions = self.outbox.step(Event::Again);
-                    self.carry_out(actions, &mut out);
+                    self.carry_out(actions, &mut link.out);
                 }
-                read = read_some(&mut reading, &mut input) => match read {
-                    Ok(0) => return Some(Trouble::Passing("the broker has hung up".into())),
-                    Ok(_) => heard = Instant::now(),
-                    Err(error) => return Some(Trouble::Passing(error.to_string())),
-                },
-                written = write_some(&mut writing, &out[sent..]), if sent < out.len() || unflushed => match written {
-                    Ok(bytes) => {
-                        unflushed = bytes > 0;
-                        sent += bytes;
-                    }
-                    Err(error) => return Some(Trouble::Passing(error.to_string())),
-                },
-                _ = timer.tick() => {
-                    if heard.elapsed() > keep_alive.mul_f32(1.5) {
-                        let words = format!("nothing heard for {} s", heard.elapsed().as_secs());
-                        return Some(Trouble::Passing(words));
-                    }
-                    out.extend_from_slice(&packet::PINGREQ);
-                }
+                exchanged = link.exchange(true) => exchanged.map_err(Trouble::Passing)?,
             }
         }
     }
@@ -364,7 +330,7 @@ impl Publisher {
     fn take(&mut self, out: &mut Vec<u8>) {
         loop {
             let messages = {
-                let mut state = self.outgoing.state();
+                let mut state = lock(&self.outgoing.state);
                 state.queued_bytes = 0;
                 let messages = std::mem::take(&mut state.queue);
                 state.outbox.0 += messages.len();
@@ -384,7 +350,7 @@ impl Publisher {
 
     /// Updates the numbers that blocked calls of the task wait for.
     fn tell(&self) {
-        let mut state = self.outgoing.state();
+        let mut state = lock(&self.outgoing.state);
         let now = (self.outbox.len(), self.outbox.bytes());
         if now != state.outbox {
             state.taken += 1;
@@ -495,7 +461,7 @@ impl Publisher {
             self.again_at = Some(Instant::now() + Duration::from_millis(wait_ms));
             tracing::warn!("{}: {what}; it is published again in {wait_ms} ms", self.name);
             self.server.meets(ObstacleKind::Server, format!("MQTT: {what}"));
-            self.outgoing.state().trouble = Some(what);
+            lock(&self.outgoing.state).trouble = Some(what);
         }
         Event::Declined { pkid }
     }

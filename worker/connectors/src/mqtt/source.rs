@@ -21,6 +21,7 @@ use crate::format::{DecodeError, Decoder, Nulled};
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use crate::journal::Head;
 use crate::metrics::OperatorMetrics;
+use crate::sync::lock;
 use crate::{Clock, Place, Polled, Source, SourceBatch};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int8Type, Int16Type, Int32Type, Int64Type};
@@ -32,7 +33,7 @@ use ef_proto::ids::Epoch;
 use ef_proto::plan;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// Longest wait that `poll` returns.
 const WAIT_MS: u64 = 5;
@@ -244,7 +245,7 @@ impl MqttSource {
     fn take_batch(&mut self, at: usize) -> Result<RecordBatch> {
         let batch = self.decoder.take()?;
         let mut columns = batch.columns().to_vec();
-        for (position, column) in self.metadata.finish() {
+        for (position, column) in self.metadata.finish()? {
             columns.insert(position, column);
         }
         let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
@@ -390,7 +391,7 @@ impl Source for MqttSource {
 
     fn position(&self) -> Result<Vec<u8>> {
         let mut filters = self.filters.clone();
-        if !self.slots.iter().all(|slot| slot.ingest.shared.is_unsubscribed()) {
+        if !self.slots.iter().all(|slot| slot.ingest.shared.unsubscribed.get()) {
             filters.extend_from_slice(&self.old_filters);
         }
         position::write(&self.job, self.ack, &filters, self.positions())
@@ -424,13 +425,13 @@ impl Source for MqttSource {
         // Another checkpoint could not shorten the log any further.
         let is_short = |slot: &Slot| {
             let shortened = slot.floors.len() == self.retained && slot.floors.front() == Some(&slot.floor());
-            slot.ingest.shared.is_short() && !shortened
+            slot.ingest.shared.short.get() && !shortened
         };
         if self.slots.iter().any(is_short) {
             return !std::mem::replace(&mut self.asked, true);
         }
         let owed = self.slots.iter().map(Slot::owed).max().unwrap_or_default();
-        let now_ms = (self.clock.lock().unwrap_or_else(PoisonError::into_inner))();
+        let now_ms = lock(&self.clock)();
         owed > 0 && self.pressure.wants(owed, now_ms)
     }
 
@@ -462,9 +463,9 @@ impl Source for MqttSource {
         to.set(Counter::Duplicates, self.duplicates);
         to.set(Counter::Tombstones, self.odd.tombstones);
         to.set(Counter::WaitingRows, self.slots.iter().map(Slot::unread).sum());
-        let counters = || self.slots.iter().map(|slot| &slot.ingest.shared.counters);
-        to.set(Counter::ConnectionErrors, counters().map(|of| of.troubles.load(Ordering::Relaxed)).sum());
-        to.set(Counter::LostRows, counters().map(|of| of.lost.load(Ordering::Relaxed)).sum());
+        let shared = || self.slots.iter().map(|slot| &slot.ingest.shared);
+        to.set(Counter::ConnectionErrors, shared().map(|of| of.troubles.load(Ordering::Relaxed)).sum());
+        to.set(Counter::LostRows, shared().map(|of| of.lost.load(Ordering::Relaxed)).sum());
     }
 }
 

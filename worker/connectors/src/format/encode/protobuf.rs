@@ -4,6 +4,7 @@
 use super::view::{Values, View};
 use crate::error::{Error, Result};
 use crate::format::protobuf::{compile, wire};
+use crate::format::records::{Problem, problem};
 use crate::time::civil;
 use arrow_array::RecordBatch;
 use ef_proto::connector::Protobuf;
@@ -25,13 +26,12 @@ impl Encoder {
 
 impl super::Encoder for Encoder {
     fn write(&mut self, batch: &RecordBatch, out: &mut Vec<u8>, end: &mut dyn FnMut(&mut Vec<u8>)) -> Result<()> {
-        let columns = batch.columns().iter().zip(&self.schema.fields);
-        let views: Vec<View> = columns.map(|(column, field)| View::new(column, &field.ty)).collect::<Result<_>>()?;
+        let views = View::all(batch.columns(), &self.schema.fields)?;
         let writer = Writer { null_string: &self.null_string };
         for row in 0..batch.num_rows() {
-            let written = writer.message(&self.message, &views, row, out);
-            written
-                .map_err(|Fault { field, reason }| Error::invalid(format!("protobuf: column \"{field}\": {reason}")))?;
+            writer.message(&self.message, &views, row, out).map_err(|problem| {
+                Error::invalid(format!("protobuf: column \"{}\": {}", problem.field, problem.reason))
+            })?;
             end(out);
         }
         Ok(())
@@ -42,16 +42,7 @@ impl super::Encoder for Encoder {
     }
 }
 
-struct Fault {
-    field: String,
-    reason: String,
-}
-
-type Written = std::result::Result<(), Fault>;
-
-fn fault(reason: String) -> Fault {
-    Fault { field: String::new(), reason }
-}
+type Written = std::result::Result<(), Box<Problem>>;
 
 struct Writer<'a> {
     null_string: &'a str,
@@ -63,10 +54,7 @@ impl Writer<'_> {
             if view.is_null(row) {
                 continue;
             }
-            self.field(field, view, row, out).map_err(|Fault { field: below, reason }| {
-                let dot = if below.is_empty() { "" } else { "." };
-                Fault { field: format!("{}{dot}{below}", field.name), reason }
-            })?;
+            self.field(field, view, row, out).map_err(|problem| problem.within(&field.name))?;
         }
         Ok(())
     }
@@ -124,12 +112,9 @@ impl Writer<'_> {
         match kind {
             Kind::Double | Kind::Fixed64 | Kind::Sfixed64 => out.extend_from_slice(&[0; 8]),
             Kind::Float | Kind::Fixed32 | Kind::Sfixed32 => out.extend_from_slice(&[0; 4]),
-            Kind::String => {
-                wire::write_varint(out, self.null_string.len() as u64);
-                out.extend_from_slice(self.null_string.as_bytes());
-            }
+            Kind::String => write_span(out, self.null_string.as_bytes()),
             Kind::Enum(values) => {
-                let first = values.first().map_or(0, |(number, _)| *number);
+                let first = values.declared.first().map_or(0, |(number, _)| *number);
                 wire::write_varint(out, i64::from(first) as u64);
             }
             _ => out.push(0),
@@ -143,18 +128,10 @@ impl Writer<'_> {
             (Kind::Double, Values::Float64(v)) => out.extend_from_slice(&v[row].to_le_bytes()),
             (Kind::Float, Values::Float32(v)) => out.extend_from_slice(&v[row].to_le_bytes()),
             (Kind::Float, Values::Float64(v)) => out.extend_from_slice(&(v[row] as f32).to_le_bytes()),
-            (Kind::String, Values::String(v)) => {
-                let text = v.value(row).as_bytes();
-                wire::write_varint(out, text.len() as u64);
-                out.extend_from_slice(text);
-            }
-            (Kind::Bytes, Values::Bytes(v)) => {
-                let bytes = v.value(row);
-                wire::write_varint(out, bytes.len() as u64);
-                out.extend_from_slice(bytes);
-            }
+            (Kind::String, Values::String(v)) => write_span(out, v.value(row).as_bytes()),
+            (Kind::Bytes, Values::Bytes(v)) => write_span(out, v.value(row)),
             (Kind::Enum(values), Values::String(v)) => {
-                wire::write_varint(out, i64::from(number_of(values, v.value(row))?) as u64);
+                wire::write_varint(out, i64::from(number_of(&values.declared, v.value(row))?) as u64);
             }
             (Kind::Message(message), Values::Row(views)) => {
                 return spanned(out, |out| self.message(message, views, row, out));
@@ -171,8 +148,8 @@ impl Writer<'_> {
     }
 }
 
-fn mismatch() -> Fault {
-    fault("a column of another type arrived at the encoder".into())
+fn mismatch() -> Box<Problem> {
+    problem("a column of another type arrived at the encoder")
 }
 
 fn whole(values: &Values, row: usize) -> Option<i64> {
@@ -186,7 +163,7 @@ fn whole(values: &Values, row: usize) -> Option<i64> {
 }
 
 fn integer(kind: &Kind, value: i64, out: &mut Vec<u8>) -> Written {
-    let refused = |name: &str| fault(format!("{value} does not fit {name}"));
+    let refused = |name: &str| problem(format!("{value} does not fit {name}"));
     let small = |name| i32::try_from(value).map_err(|_| refused(name));
     let unsigned = |name| u32::try_from(value).map_err(|_| refused(name));
     let positive = |name| u64::try_from(value).map_err(|_| refused(name));
@@ -208,12 +185,12 @@ fn integer(kind: &Kind, value: i64, out: &mut Vec<u8>) -> Written {
 }
 
 /// The number of an enum's name, or of a text that is a number.
-fn number_of(values: &[(i32, String)], text: &str) -> std::result::Result<i32, Fault> {
+fn number_of(values: &[(i32, String)], text: &str) -> std::result::Result<i32, Box<Problem>> {
     let named = values.iter().find(|(_, name)| name == text).map(|(number, _)| *number);
     named.or_else(|| text.parse().ok()).ok_or_else(|| {
         let names: Vec<&str> = values.iter().map(|(_, name)| name.as_str()).take(20).collect();
         let shown: String = text.chars().take(40).collect();
-        fault(format!("found '{shown}', expected {}", names.join(", ")))
+        problem(format!("found '{shown}', expected {}", names.join(", ")))
     })
 }
 
@@ -228,17 +205,17 @@ fn timestamp(ticks: i64, unit: Unit, out: &mut Vec<u8>) {
 }
 
 fn tag(number: u32, kind: &Kind, out: &mut Vec<u8>) {
-    let wire_type = match kind {
-        Kind::Double | Kind::Fixed64 | Kind::Sfixed64 => wire::FIXED64,
-        Kind::Float | Kind::Fixed32 | Kind::Sfixed32 => wire::FIXED32,
-        Kind::String | Kind::Bytes | Kind::Message(_) | Kind::Timestamp => wire::SPAN,
-        _ => wire::VARINT,
-    };
-    write_tag(number, wire_type, out);
+    write_tag(number, wire::type_of(kind), out);
 }
 
 fn write_tag(number: u32, wire_type: u8, out: &mut Vec<u8>) {
     wire::write_varint(out, u64::from(number) << 3 | u64::from(wire_type));
+}
+
+#[inline]
+fn write_span(out: &mut Vec<u8>, bytes: &[u8]) {
+    wire::write_varint(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
 }
 
 /// Writes the output of `write` after its length, which mostly needs one byte.

@@ -1,7 +1,8 @@
 //! Finds the column of a key. Keys are expected in the order of the last object; new ones are looked up and
 //! remembered.
 
-use super::cursor::{Cursor, Parse};
+use super::cursor::Cursor;
+use crate::format::records::Parse;
 use std::collections::HashMap;
 
 /// Largest number of remembered keys without a column. They are remembered to be skipped quickly.
@@ -43,7 +44,7 @@ impl Key {
 }
 
 /// The keys of an object: those of columns first, then remembered ones.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Keys {
     columns: usize,
     keys: Vec<Key>,
@@ -55,8 +56,7 @@ pub(crate) struct Keys {
 
 impl Keys {
     pub fn new<'a>(names: impl Iterator<Item = &'a str>) -> Keys {
-        let mut this =
-            Keys { columns: 0, keys: Vec::new(), lookup: HashMap::default(), order: Vec::new(), scratch: Vec::new() };
+        let mut this = Keys::default();
         for name in names {
             // A name that needs escapes in JSON never matches its `Key`, and is always looked up.
             this.lookup.entry(name.as_bytes().into()).or_insert(this.columns);
@@ -92,15 +92,7 @@ impl Keys {
         if cursor.peek() != b'"' {
             return Err(cursor.unexpected("a key in double quotes"));
         }
-        let plain = cursor.plain_string()?;
-        let name = match plain {
-            Some(name) => name,
-            None => {
-                self.scratch.clear();
-                cursor.escaped_string(&mut self.scratch)?;
-                &self.scratch
-            }
-        };
+        let name = cursor.string(&mut self.scratch)?;
         cursor.colon()?;
         let index = match self.lookup.get(name) {
             Some(&index) => index,

@@ -5,13 +5,14 @@ use super::super::client::{self, Context};
 use super::refusal::Refusal;
 use crate::error::Error;
 use crate::metrics::Reporter;
+use crate::sync::lock;
 use ef_proto::rpc::ObstacleKind;
 use rdkafka::client::ClientContext;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::{DeliveryResult, Message};
 use rdkafka::producer::ProducerContext;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// The group that holds the marker of a transactional id.
 pub fn marker_group(id: &str) -> String {
@@ -86,15 +87,14 @@ impl Whose {
     }
 
     fn silence(&self, context: &Context) -> String {
-        let because = context.last().map_or(String::new(), |report| format!(": {}", report.reason));
-        format!("no broker of {} answered{because}", self.bootstrap)
+        format!("no broker of {} answered{}", self.bootstrap, client::because(context.last().as_ref()))
     }
 }
 
 /// The last error that the client reported during a call that timed out.
 fn cause(error: &KafkaError, context: &Context) -> Option<RDKafkaErrorCode> {
     let code = error.rdkafka_error_code()?;
-    let refusal = context.last().filter(|report| client::is_silence(code) && report.is_refusal());
+    let refusal = context.last().filter(|report| client::is_silence(code) && client::is_refusal(report.code));
     Some(refusal.map_or(code, |report| report.code))
 }
 
@@ -111,19 +111,8 @@ fn refusal(code: RDKafkaErrorCode, record: usize) -> Option<Refusal> {
 /// An error that does not end by itself.
 fn is_permanent(code: RDKafkaErrorCode) -> bool {
     use RDKafkaErrorCode as E;
-    matches!(
-        code,
-        E::TopicAuthorizationFailed
-            | E::GroupAuthorizationFailed
-            | E::ClusterAuthorizationFailed
-            | E::TransactionalIdAuthorizationFailed
-            | E::Authentication
-            | E::SaslAuthenticationFailed
-            | E::InvalidTopic
-            | E::InvalidRecord
-            | E::InvalidTransactionTimeout
-            | E::UnsupportedVersion
-    )
+    client::is_refusal(code)
+        || matches!(code, E::InvalidTopic | E::InvalidRecord | E::InvalidTransactionTimeout | E::UnsupportedVersion)
 }
 
 /// The delivery reports of a producer, and its other callbacks.
@@ -182,16 +171,16 @@ impl Deliveries {
     }
 
     pub fn failure(&self) -> Option<KafkaError> {
-        self.failed.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.failed).clone()
     }
 
     /// Errors so far stay counted, but no longer fail a call.
     pub fn forgive(&self) {
-        *self.failed.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *lock(&self.failed) = None;
     }
 
     pub fn take_acknowledged(&self) -> Vec<usize> {
-        std::mem::take(&mut *self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *lock(&self.acknowledged))
     }
 
     pub fn explain(&self, whose: &Whose, error: &KafkaError) -> Error {
@@ -223,7 +212,7 @@ impl ProducerContext for Deliveries {
                 self.delivered.fetch_add(1, Ordering::Relaxed);
                 self.answered();
                 if number > 0 {
-                    self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner).push(number);
+                    lock(&self.acknowledged).push(number);
                 }
             }
             Err((error, message)) => {
@@ -232,8 +221,7 @@ impl ProducerContext for Deliveries {
                     let bytes = message.key().map_or(0, <[u8]>::len) + message.payload().map_or(0, <[u8]>::len);
                     self.too_large.fetch_max(bytes, Ordering::Relaxed);
                 }
-                let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
-                failed.get_or_insert_with(|| error.clone());
+                lock(&self.failed).get_or_insert_with(|| error.clone());
             }
         }
     }
