@@ -54,7 +54,7 @@ pub use temporal_join::TemporalJoin;
 pub use top_n::{Order, TopN};
 pub use unnest::Unnest;
 pub use validate::PlanError;
-pub use window::{Grid, Time, Window, zone_identity};
+pub use window::{Grid, Time, Window, bound_types, zone_identity};
 pub use window_aggregate::{Phase, WindowAggregate};
 pub use window_assign::WindowAssign;
 pub use window_join::WindowJoin;

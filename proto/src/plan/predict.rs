@@ -14,7 +14,7 @@ pub struct Predict {
 }
 
 /// A model as `CREATE MODEL` declared it and the planner checked it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Model {
     pub name: String,
     /// `onnx`.

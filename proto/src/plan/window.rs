@@ -164,7 +164,7 @@ pub fn zone_identity(zone: Option<&str>) -> String {
 }
 
 /// The types of window_start, window_end and window_time. `local`: the windows follow a zone's clocks.
-pub(super) fn bound_types(ltz: bool, local: bool) -> [DataType; 3] {
+pub fn bound_types(ltz: bool, local: bool) -> [DataType; 3] {
     let of = |ltz| if ltz { DataType::TimestampLtz(Unit::Milli) } else { DataType::Timestamp(Unit::Milli) };
     [of(ltz && !local), of(ltz && !local), of(ltz)]
 }

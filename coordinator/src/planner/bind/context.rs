@@ -2,7 +2,7 @@
 //! Flink's rules for operators and field access.
 
 use super::relation::TableCalls;
-use crate::planner::functions::LIBRARY;
+use crate::planner::functions::{LIBRARY, core};
 use crate::planner::logical::catalog::{Catalog, PlannerTable};
 use crate::planner::logical::{lookup, opaque, udf, using, window_functions};
 use crate::planner::optimize::OPTIONS;
@@ -15,8 +15,8 @@ use crate::planner::text::error::{PlannerError, Span, near};
 use crate::planner::text::types::{FlinkTypes, closed};
 use arrow_schema::{DataType as Arrow, Field, Fields, SchemaRef, TimeUnit};
 use datafusion_common::config::ConfigOptions;
-use datafusion_common::{Column, DFSchema, DataFusionError, Result, ScalarValue, TableReference, plan_err};
-use datafusion_expr::expr::{AggregateFunction, ScalarFunction};
+use datafusion_common::{Column, DFSchema, Result, ScalarValue, TableReference, plan_err};
+use datafusion_expr::expr::AggregateFunction;
 use datafusion_expr::planner::{
     ContextProvider, ExprPlanner, PlannerResult, RawAggregateExpr, RawBinaryExpr, RawFieldAccessExpr, RelationPlanner,
     TypePlanner,
@@ -63,7 +63,7 @@ impl ContextProvider for Context<'_> {
         }
         let known = self.catalog.tables.keys().chain(self.catalog.views.keys()).map(String::as_str);
         let error = PlannerError::new(format!("table `{table}` does not exist"), self.places.table(table));
-        Err(DataFusionError::External(Box::new(error.hint(near(table, known)))))
+        Err(error.hint(near(table, known)).into())
     }
 
     fn get_expr_planners(&self) -> &[Arc<dyn ExprPlanner>] {
@@ -170,7 +170,7 @@ impl ExprPlanner for FlinkExpressions {
             let text = |arrow: &Arrow| closed(arrow).map_or(arrow.to_string(), |ty| ty.to_string());
             let at = [&left, &right].map(span_of).into_iter().filter(Span::is_known).min().unwrap_or(Span::UNKNOWN);
             let error = PlannerError::new(format!("`{op}` between {} and {}", text(&l), text(&r)), at);
-            Err(DataFusionError::External(Box::new(error.hint(hint))))
+            Err(error.hint(hint).into())
         };
         if comparison {
             match (&l, &r) {
@@ -312,12 +312,8 @@ impl ExprPlanner for FlinkExpressions {
         for (i, arg) in args.into_iter().enumerate() {
             if i % 2 == 0 { keys.push(arg) } else { values.push(arg) }
         }
-        let map = LIBRARY.scalars.get("map").cloned();
-        match map {
-            Some(map) => Ok(PlannerResult::Planned(Expr::ScalarFunction(ScalarFunction::new_udf(
-                map,
-                vec![array(keys), array(values)],
-            )))),
+        match LIBRARY.scalars.get("map") {
+            Some(map) => Ok(PlannerResult::Planned(map.call(vec![array(keys), array(values)]))),
             None => plan_err!("MAP[…] is not supported"),
         }
     }
@@ -350,18 +346,12 @@ impl ExprPlanner for FlinkExpressions {
 fn find_field<'a>(row: &str, fields: &'a Fields, name: &str) -> Result<&'a Field> {
     fields.iter().find(|field| field.name() == name).map(AsRef::as_ref).ok_or_else(|| {
         let error = PlannerError::new(format!("`{row}` has no field `{name}`"), Span::UNKNOWN);
-        DataFusionError::External(Box::new(error.hint(near(name, fields.iter().map(|field| field.name().as_str())))))
+        error.hint(near(name, fields.iter().map(|field| field.name().as_str()))).into()
     })
 }
 
 fn field(expr: Expr, name: ScalarValue) -> Expr {
-    let args = vec![expr, Expr::Literal(name, None)];
-    Expr::ScalarFunction(ScalarFunction::new_udf(datafusion_functions::core::get_field(), args))
-}
-
-fn core(builtin: Builtin, args: Vec<Expr>) -> Expr {
-    let function = LIBRARY.scalars[builtin.name()].clone();
-    Expr::ScalarFunction(ScalarFunction::new_udf(function, args))
+    datafusion_functions::core::get_field().call(vec![expr, Expr::Literal(name, None)])
 }
 
 fn array(items: Vec<Expr>) -> Expr {

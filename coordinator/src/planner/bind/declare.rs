@@ -180,10 +180,9 @@ impl<'a> Scope<'a> {
     fn replace_computed(&self, expr: Expr) -> datafusion_common::Result<Expr> {
         let replaced = expr.transform(|expr| {
             Ok(match &expr {
-                Expr::Column(column) => match self.computed.get(&column.name) {
-                    Some(computed) => Transformed::yes(computed.clone()),
-                    None => Transformed::no(expr),
-                },
+                Expr::Column(column) if let Some(computed) = self.computed.get(&column.name) => {
+                    Transformed::yes(computed.clone())
+                }
                 _ => Transformed::no(expr),
             })
         })?;

@@ -1,13 +1,12 @@
 //! Casts the rows of a query to the columns of its target table.
 
-use crate::planner::functions::LIBRARY;
+use crate::planner::functions::core;
 use crate::planner::logical::catalog::{Table, WHOLE_SECONDS};
 use crate::planner::text::diagnose::from_datafusion;
 use crate::planner::text::error::PlannerError;
 use crate::planner::text::name::Name;
 use crate::planner::text::types::{Fit, closed};
 use datafusion_common::ScalarValue;
-use datafusion_expr::expr::ScalarFunction;
 use datafusion_expr::{Cast, Expr, LogicalPlan, LogicalPlanBuilder, TryCast, lit};
 use ef_proto::function::{Builtin, decimal};
 use ef_proto::schema::{DataType, Field};
@@ -21,17 +20,14 @@ fn holds((precision, scale): (u8, i8), from: &DataType) -> bool {
 
 /// Fits a string to the length of its column, and removes the fraction of a TIMESTAMP(0), as in Flink.
 fn fitted(value: Expr, fit: Fit) -> Expr {
-    let call = |function: Builtin, args: Vec<Expr>| {
-        Expr::ScalarFunction(ScalarFunction::new_udf(LIBRARY.scalars[function.name()].clone(), args))
-    };
     let number = |n: u64| lit(i32::try_from(n).unwrap_or(i32::MAX));
     match fit {
-        Fit::Most(n) if n < i32::MAX as u64 => call(Builtin::Substring, vec![value, lit(1), number(n)]),
+        Fit::Most(n) if n < i32::MAX as u64 => core(Builtin::Substring, vec![value, lit(1), number(n)]),
         Fit::Exactly(n) => {
-            let cut = call(Builtin::Substring, vec![value, lit(1), number(n)]);
-            call(Builtin::Rpad, vec![cut, number(n), lit(" ")])
+            let cut = core(Builtin::Substring, vec![value, lit(1), number(n)]);
+            core(Builtin::Rpad, vec![cut, number(n), lit(" ")])
         }
-        Fit::Digits(_) => call(Builtin::FloorTime, vec![lit("SECOND"), value]),
+        Fit::Digits(_) => core(Builtin::FloorTime, vec![lit("SECOND"), value]),
         Fit::Most(_) | Fit::Any => value,
     }
 }

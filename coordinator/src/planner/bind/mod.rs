@@ -298,7 +298,7 @@ fn describe(table: &mut Table, files: &dyn ModelInspector) -> Result<(), Planner
         let Some(message) = table.options.get(&format!("{prefix}protobuf.message-class-name")) else { continue };
         let path = &table.options[&key];
         let descriptor = files.descriptor(path, message).map_err(|error| {
-            let place = *table.option_places.get(&key).unwrap_or(&table.span);
+            let place = table.place_of(&key);
             PlannerError::new(format!("table `{}`: option '{key}': file '{path}': {error}", table.name), place)
         })?;
         table.options.insert(format!("{prefix}protobuf.descriptor"), descriptor);

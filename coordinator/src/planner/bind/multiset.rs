@@ -1,11 +1,10 @@
 //! `EXCEPT ALL` and `INTERSECT ALL` as a plan: how often both sides have a row is counted, and the row comes as often as is left.
 
-use crate::planner::functions::LIBRARY;
+use crate::planner::functions::{LIBRARY, core};
 use crate::planner::logical::unnest;
 use crate::planner::rewrite::sets::EXCEPT_ALL;
 use crate::planner::text::error::{PlannerError, Span};
-use datafusion_common::{Column, DataFusionError, Result};
-use datafusion_expr::expr::{AggregateFunction, ScalarFunction};
+use datafusion_common::{Column, Result};
 use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder, lit};
 use ef_proto::function::Builtin;
 
@@ -15,7 +14,7 @@ pub fn plan(function: &str, left: LogicalPlan, right: LogicalPlan, span: Span) -
     let (wanted, found) = (left.schema().fields().len(), right.schema().fields().len());
     if wanted != found {
         let message = format!("{function} of a query with {wanted} columns and one with {found}");
-        return Err(DataFusionError::External(Box::new(PlannerError::new(message, span))));
+        return Err(PlannerError::new(message, span).into());
     }
     let names: Vec<String> = left.schema().fields().iter().map(|field| field.name().clone()).collect();
     let counted = |plan: LogicalPlan, side: usize| {
@@ -29,8 +28,7 @@ pub fn plan(function: &str, left: LogicalPlan, right: LogicalPlan, span: Span) -
     let columns: Vec<Column> = both.schema().columns();
     let keys: Vec<Expr> = columns[..wanted].iter().cloned().map(Expr::Column).collect();
     let sum = |(column, name): (&Column, &&str)| {
-        let (function, arg) = (LIBRARY.aggregates["sum"].clone(), vec![Expr::Column(column.clone())]);
-        Expr::AggregateFunction(AggregateFunction::new_udf(function, arg, false, None, vec![], None)).alias(*name)
+        LIBRARY.aggregates["sum"].call(vec![Expr::Column(column.clone())]).alias(*name)
     };
     let sums: Vec<Expr> = columns[wanted..].iter().zip(&SIDES).map(sum).collect();
     let grouped = LogicalPlanBuilder::from(both).aggregate(keys, sums)?.build()?;
@@ -38,10 +36,7 @@ pub fn plan(function: &str, left: LogicalPlan, right: LogicalPlan, span: Span) -
     let [left, right] = [0, 1].map(|side| Expr::Column(columns[wanted + side].clone()));
     let times = match function {
         EXCEPT_ALL => left - right,
-        _ => {
-            let least = LIBRARY.scalars[Builtin::Least.name()].clone();
-            Expr::ScalarFunction(ScalarFunction::new_udf(least, vec![left, right]))
-        }
+        _ => core(Builtin::Least, vec![left, right]),
     };
     let columns = columns.into_iter().take(wanted).zip(&names).map(|(column, name)| Expr::Column(column).alias(name));
     unnest::repeated(grouped, columns.collect(), times, span)

@@ -45,8 +45,7 @@ impl RelationPlanner for TableCalls {
         if let TableFactor::UNNEST { alias, array_exprs, with_ordinality, .. } = &relation {
             let at = span(relation.span());
             let [array] = array_exprs.as_slice() else {
-                let error = PlannerError::new("UNNEST takes one array or map", at);
-                return Err(external(error));
+                return Err(PlannerError::new("UNNEST takes one array or map", at).into());
             };
             let array = context.sql_expr_to_logical_expr(array.clone(), &DFSchema::empty())?;
             let plan = scan(array, *with_ordinality, at)?;
@@ -96,13 +95,8 @@ impl RelationPlanner for TableCalls {
                 None => Err(PlannerError::new(format!("table function `{name}` does not exist"), call.span)),
             },
         };
-        let plan = planned.map_err(external)?;
-        Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias.clone()))))
+        Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(planned?, alias.clone()))))
     }
-}
-
-fn external(error: PlannerError) -> DataFusionError {
-    DataFusionError::External(Box::new(error))
 }
 
 fn can_be_looked_up(connector: &str) -> bool {
@@ -113,8 +107,7 @@ impl TableCalls {
     /// Whether FOR SYSTEM_TIME AS OF queries an external server, and not a version.
     fn is_looked_up(&self, name: &ObjectName) -> bool {
         let [ObjectNamePart::Identifier(ident)] = name.0.as_slice() else { return true };
-        let connector = self.tables.get(&ident.value).map(|table| table.options.get("connector"));
-        connector.is_some_and(|connector| can_be_looked_up(connector.map_or("", String::as_str)))
+        self.tables.get(&ident.value).is_some_and(|table| can_be_looked_up(table.connector()))
     }
 
     /// The right side of a join with FOR SYSTEM_TIME AS OF.
@@ -126,14 +119,14 @@ impl TableCalls {
         };
         let Some(table) = self.tables.get(&text) else {
             let error = PlannerError::new(format!("`{text}` is no table that can be looked up"), at);
-            return Err(external(error.hint(near(&text, self.tables.keys().map(String::as_str)))));
+            return Err(error.hint(near(&text, self.tables.keys().map(String::as_str))).into());
         };
-        let connector = table.options.get("connector").map_or("", String::as_str);
+        let connector = table.connector();
         if !can_be_looked_up(connector) {
             let known: Vec<String> = ef_connectors::names(Use::LookedUp).map(|known| format!("'{known}'")).collect();
             let message = format!("table `{text}` with 'connector' = '{connector}' cannot be looked up");
             let hint = format!("accepted: FOR SYSTEM_TIME AS OF with a table on {}", known.join(" or "));
-            return Err(external(PlannerError::new(message, at).hint(hint)));
+            return Err(PlannerError::new(message, at).hint(hint).into());
         }
         LogicalPlanBuilder::scan(text, Arc::new(LookupSource::new(table.clone())), None)?.build()
     }

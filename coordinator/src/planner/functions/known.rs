@@ -5,7 +5,6 @@ use super::builtin::Core;
 use crate::planner::text::types::closed;
 use arrow_schema::{DataType as Arrow, Field, FieldRef};
 use datafusion_common::{DataFusionError, Result, ScalarValue};
-use datafusion_expr::expr::ScalarFunction;
 use datafusion_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion_expr::{Expr, ExprSchemable, ReturnFieldArgs, ScalarUDF, lit};
 use ef_proto::function::{Builtin, marks};
@@ -118,8 +117,7 @@ pub fn simplified(core: &Core, mut args: Vec<Expr>, context: &SimplifyContext) -
             let values = values.iter().skip(step - 1).step_by(step);
             let signs = values.map(|value| Ok(if is_json(value)? { '+' } else { '-' })).collect::<Result<String>>()?;
             args[0] = lit(format!("{mode} {signs}"));
-            let function = Arc::new(ScalarUDF::from(Core::new(core.builtin)));
-            Ok(ExprSimplifyResult::Simplified(Expr::ScalarFunction(ScalarFunction::new_udf(function, args))))
+            Ok(ExprSimplifyResult::Simplified(ScalarUDF::from(Core::new(core.builtin)).call(args)))
         }
         _ => Ok(ExprSimplifyResult::Original(args)),
     }

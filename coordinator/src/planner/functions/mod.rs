@@ -176,3 +176,8 @@ impl AggregateUDFImpl for FlinkAggregate {
         Err(DataFusionError::NotImplemented(format!("{} is evaluated by the worker", self.name())))
     }
 }
+
+/// A call of one of the core's functions.
+pub fn core(builtin: Builtin, args: Vec<Expr>) -> Expr {
+    LIBRARY.scalars[builtin.name()].call(args)
+}

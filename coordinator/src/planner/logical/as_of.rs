@@ -3,7 +3,7 @@
 use super::temporal::{TemporalNode, Versions};
 use super::time::{Attribute, attribute};
 use crate::planner::text::error::{PlannerError, Span};
-use datafusion_common::{Column, DFSchema, DataFusionError, JoinType, Result};
+use datafusion_common::{Column, DFSchema, JoinType, Result};
 use datafusion_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion_expr::{BinaryExpr, Expr, Extension, Join, LogicalPlan, Operator};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ pub fn node(
     conditions: Vec<Expr>,
     span: Span,
 ) -> Result<LogicalPlan> {
-    let refuse = |what: String| Err(DataFusionError::External(Box::new(PlannerError::new(what, span).hint(ACCEPTED))));
+    let refuse = |what: String| Err(PlannerError::new(what, span).hint(ACCEPTED).into());
     let outer = match join.join_type {
         JoinType::Inner => false,
         JoinType::Left => true,

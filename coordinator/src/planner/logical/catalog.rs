@@ -121,7 +121,17 @@ impl Table {
 
     /// An error about one of the options; the table's place where the option is missing.
     pub fn option_error(&self, error: OptionError) -> PlannerError {
-        PlannerError::new(error.message, *self.option_places.get(&error.key).unwrap_or(&self.span))
+        PlannerError::new(error.message, self.place_of(&error.key))
+    }
+
+    /// The place of an option in the text, or of the table if it lacks the option.
+    pub fn place_of(&self, option: &str) -> Span {
+        *self.option_places.get(option).unwrap_or(&self.span)
+    }
+
+    /// The option 'connector'; empty if it is missing.
+    pub fn connector(&self) -> &str {
+        self.options.get("connector").map_or("", String::as_str)
     }
 
     /// A notice if a clause of the statement has no effect.
@@ -137,8 +147,7 @@ impl Table {
     /// Whether a column holds the name of the site that reads the row. For a `bridge` such a column holds the name of
     /// the site that sent the row.
     pub fn names_site(&self, column: &Column) -> bool {
-        let is_bridge = self.options.get("connector").is_some_and(|connector| connector == "bridge");
-        !is_bridge && matches!(&column.kind, ColumnKind::Metadata { key, .. } if key == SITE)
+        self.connector() != "bridge" && matches!(&column.kind, ColumnKind::Metadata { key, .. } if key == SITE)
     }
 
     pub fn column(&self, name: &str) -> Option<&Column> {
@@ -175,4 +184,10 @@ impl TableSource for PlannerTable {
     fn schema(&self) -> SchemaRef {
         self.schema.clone()
     }
+}
+
+/// The table that `plan` reads as a stream, if it is a scan.
+pub fn scanned(plan: &LogicalPlan) -> Option<&Table> {
+    let LogicalPlan::TableScan(scan) = plan else { return None };
+    Some(&scan.source.downcast_ref::<PlannerTable>()?.table)
 }

@@ -7,7 +7,7 @@ use ef_proto::schema::{DataType, Field, RowKind};
 use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::fmt;
-use std::hash::{Hash, Hasher};
+use std::hash::Hash;
 use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -18,7 +18,7 @@ pub enum Direction {
     From,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ChangelogNode {
     pub input: Arc<LogicalPlan>,
     pub direction: Direction,
@@ -76,14 +76,6 @@ impl UserDefinedLogicalNodeCore for ChangelogNode {
         let input = inputs.into_iter().next();
         let input = input.ok_or_else(|| DataFusionError::Internal("a changelog without its input".into()))?;
         ChangelogNode::try_new(input, self.direction, self.column.clone(), self.words.clone(), self.span)
-    }
-}
-
-impl Hash for ChangelogNode {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.input.hash(state);
-        (self.direction, &self.column).hash(state);
-        self.words.iter().for_each(|(kind, word)| (*kind as i8, word).hash(state));
     }
 }
 

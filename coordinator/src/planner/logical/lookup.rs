@@ -6,14 +6,15 @@
 //! as any other join, and lowering recognises it by that source.
 
 use super::as_of;
-use super::catalog::{PlannerTable, Table};
+use super::catalog::Table;
 use super::time::{Attribute, attribute};
+use crate::planner::logical::catalog::scanned;
 use crate::planner::text::build;
 use crate::planner::text::diagnose::from_datafusion;
 use crate::planner::text::error::{PlannerError, Span};
 use arrow_schema::{DataType as Arrow, SchemaRef};
 use datafusion_common::tree_node::Transformed;
-use datafusion_common::{Column, DataFusionError, Result};
+use datafusion_common::{Column, DFSchema, DataFusionError, Result};
 use datafusion_expr::expr::ScalarFunction;
 use datafusion_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion_expr::{
@@ -22,7 +23,7 @@ use datafusion_expr::{
 };
 use datafusion_sql::sqlparser::ast::{self, BinaryOperator, Ident};
 use ef_connectors::connector::Use;
-use std::hash::{Hash, Hasher};
+use std::hash::Hash;
 use std::sync::Arc;
 
 /// The prefix of the marked call's name; the places of the call and of the table follow.
@@ -82,12 +83,11 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
             if times.is_empty() {
                 return Ok(Transformed::no(LogicalPlan::Join(join)));
             }
-            let external = |error| DataFusionError::External(Box::new(error));
             if !is_looked_up(&join.right) {
-                let (time, key, span) = versioned(&join, &times[0]).map_err(external)?;
+                let (time, key, span) = versioned(&join, &times[0])?;
                 return as_of::node(join, time, key, conditions, span).map(Transformed::yes);
             }
-            times.iter().try_for_each(|time| check(&join, time)).map_err(external)?;
+            times.iter().try_for_each(|time| check(&join, time))?;
             Ok(Transformed::yes(LogicalPlan::Join(Join { filter: conjunction(conditions), ..join })))
         }
         other => Ok(Transformed::no(other)),
@@ -95,18 +95,10 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
     resolved.map(|resolved| resolved.data).map_err(|error| from_datafusion(error, Span::UNKNOWN))
 }
 
-/// The place of the table in a marked call.
-fn table_of(expr: &Expr) -> Span {
-    let Expr::ScalarFunction(ScalarFunction { func, .. }) = expr else { return Span::UNKNOWN };
-    let function: &dyn std::any::Any = func.inner().as_ref();
-    function.downcast_ref::<AsOf>().map_or(Span::UNKNOWN, |as_of| as_of.table)
-}
-
 /// The call's argument and place.
-fn of(expr: &Expr) -> Option<(&Expr, Span)> {
+fn of(expr: &Expr) -> Option<(&Expr, &AsOf)> {
     let Expr::ScalarFunction(ScalarFunction { func, args }) = expr else { return None };
-    let function: &dyn std::any::Any = func.inner().as_ref();
-    Some((args.first()?, function.downcast_ref::<AsOf>()?.span))
+    Some((args.first()?, func.inner().downcast_ref()?))
 }
 
 /// Whether the right side of a join is a server outside.
@@ -120,7 +112,7 @@ fn is_looked_up(plan: &LogicalPlan) -> bool {
 
 /// The event time whose version is joined. None: the newest version, and then the primary key of the table.
 fn versioned(join: &Join, time: &Expr) -> std::result::Result<(Option<Column>, Vec<Column>, Span), PlannerError> {
-    let Some((Expr::Column(column), span)) = of(time) else {
+    let Some((Expr::Column(column), &AsOf { span, table: table_at, .. })) = of(time) else {
         return Err(PlannerError::new("FOR SYSTEM_TIME AS OF an expression", Span::UNKNOWN));
     };
     let index = join.left.schema().maybe_index_of_column(column);
@@ -129,19 +121,16 @@ fn versioned(join: &Join, time: &Expr) -> std::result::Result<(Option<Column>, V
         return Ok((Some(column.clone()), vec![], span));
     }
     let table = match join.right.as_ref() {
-        LogicalPlan::SubqueryAlias(alias) => alias.input.as_ref(),
-        other => other,
+        LogicalPlan::SubqueryAlias(alias) => scanned(&alias.input),
+        other => scanned(other),
     };
-    let key = primary_key(&join.right);
-    if found == Some(Ok(Attribute::Processing)) && (!key.is_empty() || is_file(table)) {
+    let key = table.map(|table| primary_key(table, join.right.schema())).unwrap_or_default();
+    if found == Some(Ok(Attribute::Processing)) && (!key.is_empty() || table.is_some_and(is_file)) {
         return Ok((None, key, span));
     }
     let what = match table {
-        LogicalPlan::TableScan(scan) if let Some(source) = scan.source.downcast_ref::<PlannerTable>() => {
-            let connector = source.table.options.get("connector").map_or("", String::as_str);
-            format!("table `{}` with 'connector' = '{connector}'", source.table.name)
-        }
-        _ => "a view".into(),
+        Some(table) => format!("table `{}` with 'connector' = '{}'", table.name, table.connector()),
+        None => "a view".into(),
     };
     let known: Vec<String> = ef_connectors::names(Use::LookedUp).map(|known| format!("'{known}'")).collect();
     let hint = format!(
@@ -150,36 +139,25 @@ fn versioned(join: &Join, time: &Expr) -> std::result::Result<(Option<Column>, V
          WATERMARK of the left table, for the version that was there",
         known.join(" or ")
     );
-    Err(PlannerError::new(format!("{what} cannot be looked up"), table_of(time)).hint(hint))
+    Err(PlannerError::new(format!("{what} cannot be looked up"), table_at).hint(hint))
 }
 
 /// Files that are read once: without a primary key all their rows count.
-fn is_file(table: &LogicalPlan) -> bool {
-    let LogicalPlan::TableScan(scan) = table else { return false };
-    scan.source.downcast_ref::<PlannerTable>().is_some_and(|source| {
-        let options = &source.table.options;
-        options.get("connector").is_some_and(|connector| connector == "filesystem")
-            && !options.contains_key("source.monitor-interval")
-    })
+fn is_file(table: &Table) -> bool {
+    table.connector() == "filesystem" && !table.options.contains_key("source.monitor-interval")
 }
 
 /// Columns of a table that is read as it is.
-fn primary_key(plan: &LogicalPlan) -> Vec<Column> {
-    let table = match plan {
-        LogicalPlan::SubqueryAlias(alias) => alias.input.as_ref(),
-        other => other,
-    };
-    let LogicalPlan::TableScan(scan) = table else { return vec![] };
-    let Some(source) = scan.source.downcast_ref::<PlannerTable>() else { return vec![] };
-    let key = source.table.primary_key.iter().filter_map(|name| plan.schema().index_of_column_by_name(None, name));
-    key.map(|index| Column::from(plan.schema().qualified_field(index))).collect()
+fn primary_key(table: &Table, schema: &DFSchema) -> Vec<Column> {
+    let key = table.primary_key.iter().filter_map(|name| schema.index_of_column_by_name(None, name));
+    key.map(|index| Column::from(schema.qualified_field(index))).collect()
 }
 
 /// Flink's rule: the processing-time attribute of the left side.
 fn check(join: &Join, time: &Expr) -> Result<(), PlannerError> {
     const ACCEPTED: &str =
         "accepted: FOR SYSTEM_TIME AS OF o.proc_time, where the left table has `proc_time AS PROCTIME()`";
-    let Some((Expr::Column(column), span)) = of(time) else {
+    let Some((Expr::Column(column), &AsOf { span, .. })) = of(time) else {
         return Err(PlannerError::new("FOR SYSTEM_TIME AS OF an expression", Span::UNKNOWN).hint(ACCEPTED));
     };
     let wrong = |what: String| Err(PlannerError::new(format!("FOR SYSTEM_TIME AS OF {what}"), span).hint(ACCEPTED));
@@ -196,27 +174,13 @@ fn check(join: &Join, time: &Expr) -> Result<(), PlannerError> {
 }
 
 /// The call, while the plan is made.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq, Hash)]
 struct AsOf {
     span: Span,
     /// The place of the table.
     table: Span,
     name: String,
     signature: Signature,
-}
-
-impl PartialEq for AsOf {
-    fn eq(&self, other: &AsOf) -> bool {
-        self.name == other.name
-    }
-}
-
-impl Eq for AsOf {}
-
-impl Hash for AsOf {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.name.hash(state);
-    }
 }
 
 impl ScalarUDFImpl for AsOf {

@@ -8,11 +8,12 @@ use crate::planner::text::error::Span;
 use arrow_schema::Field as ArrowField;
 use datafusion_common::{Column, DFSchema, DFSchemaRef, DataFusionError, Result};
 use datafusion_expr::{Expr, InvariantLevel, LogicalPlan, UserDefinedLogicalNodeCore};
-use ef_proto::plan::{Model, Window};
+use ef_proto::plan::{Model, Window, bound_types};
+use ef_proto::schema::DataType;
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 use std::fmt;
-use std::hash::{Hash, Hasher};
+use std::hash::Hash;
 use std::sync::Arc;
 
 /// The clock of a window TVF.
@@ -34,7 +35,7 @@ impl TimeAttribute {
 
 /// `TABLE(TUMBLE|HOP|CUMULATE|SESSION(…))`: the input's columns, then `window_start`, `window_end`, `window_time`.
 /// A name that the input already has gets the suffix 0.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct WindowTvf {
     pub input: Arc<LogicalPlan>,
     pub window: Window,
@@ -46,14 +47,6 @@ pub struct WindowTvf {
     pub span: Span,
     /// The time zone whose clocks windows over TIMESTAMP_LTZ follow. None: UTC.
     pub zone: Option<String>,
-}
-
-/// The types of [`WINDOW_COLUMNS`] for a time attribute of type `ty`. In a zone's time the bounds are what its clocks show,
-/// as in Flink.
-pub fn window_types(ty: &ef_proto::schema::DataType, local: bool) -> [ef_proto::schema::DataType; 3] {
-    let wall = ef_proto::schema::DataType::Timestamp(ef_proto::schema::Unit::Milli);
-    let bound = if local { wall } else { ty.clone() };
-    [bound.clone(), bound, ty.clone()]
 }
 
 /// Names of the window columns, which follow the columns of the input.
@@ -69,19 +62,15 @@ impl WindowTvf {
         zone: Option<String>,
     ) -> Result<WindowTvf> {
         let at = input.schema().index_of_column(time.column())?;
-        let ty = ef_proto::schema::DataType::from_arrow(input.schema().field(at).data_type());
-        // Windows are counted in milliseconds, whatever the resolution of the time column.
-        let ty = match ty {
-            Some(ef_proto::schema::DataType::Timestamp(_)) => {
-                ef_proto::schema::DataType::Timestamp(ef_proto::schema::Unit::Milli)
-            }
-            Some(ef_proto::schema::DataType::TimestampLtz(_)) => {
-                ef_proto::schema::DataType::TimestampLtz(ef_proto::schema::Unit::Milli)
-            }
+        let ltz = match DataType::from_arrow(input.schema().field(at).data_type()) {
+            Some(DataType::Timestamp(_)) => false,
+            Some(DataType::TimestampLtz(_)) => true,
             _ => return Err(DataFusionError::Plan(format!("`{}` is not a timestamp", time.column().name))),
         };
-        let zone = zone.filter(|_| matches!(ty, ef_proto::schema::DataType::TimestampLtz(_)));
-        let types = window_types(&ty, zone.is_some());
+        let zone = zone.filter(|_| ltz);
+        // Windows are counted in milliseconds, whatever the resolution of the time column. In a zone's time the bounds are
+        // what its clocks show, as in Flink.
+        let types = bound_types(ltz, zone.is_some());
         let added = WINDOW_COLUMNS.iter().zip(types).map(|(name, ty)| ArrowField::new(*name, ty.to_arrow(), false));
         let schema = append(input.schema(), added.collect())?;
         Ok(WindowTvf { input: Arc::new(input), window, time, partition_by, schema, span, zone })
@@ -165,16 +154,6 @@ impl UserDefinedLogicalNodeCore for WindowTvf {
     }
 }
 
-impl Hash for WindowTvf {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.input.hash(state);
-        format!("{:?}", self.window).hash(state);
-        self.time.hash(state);
-        self.partition_by.hash(state);
-        self.zone.hash(state);
-    }
-}
-
 impl PartialOrd for WindowTvf {
     fn partial_cmp(&self, other: &WindowTvf) -> Option<Ordering> {
         (self == other).then_some(Ordering::Equal)
@@ -183,7 +162,7 @@ impl PartialOrd for WindowTvf {
 
 /// `TABLE(ML_PREDICT(TABLE t, MODEL m, DESCRIPTOR(…)))`: the input's columns, then the model's outputs. A name that the
 /// input already has gets the suffix 0.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PredictNode {
     pub input: Arc<LogicalPlan>,
     pub model: Arc<Model>,
@@ -232,11 +211,8 @@ impl UserDefinedLogicalNodeCore for PredictNode {
     }
 
     fn fmt_for_explain(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        write!(f, "Predict: {} (", self.model.name)?;
-        for (i, column) in self.args.iter().enumerate() {
-            write!(f, "{}{column}", if i == 0 { "" } else { ", " })?;
-        }
-        f.write_str(")")
+        let args: Vec<String> = self.args.iter().map(Column::to_string).collect();
+        write!(f, "Predict: {} ({})", self.model.name, args.join(", "))
     }
 
     fn with_exprs_and_inputs(&self, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<PredictNode> {
@@ -248,16 +224,6 @@ impl UserDefinedLogicalNodeCore for PredictNode {
 
     fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
         Some(vec![below(output_columns, self.arg_indices().ok()?, self.input.schema().fields().len())])
-    }
-}
-
-impl Eq for PredictNode {}
-
-impl Hash for PredictNode {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.input.hash(state);
-        self.model.name.hash(state);
-        self.args.hash(state);
     }
 }
 
@@ -282,7 +248,7 @@ fn append(input: &DFSchema, added: Vec<ArrowField>) -> Result<DFSchemaRef> {
 }
 
 /// The input columns that a node needs: its own, and those that it passes on.
-fn below(output_columns: &[usize], mut needed: Vec<usize>, input_width: usize) -> Vec<usize> {
+pub fn below(output_columns: &[usize], mut needed: Vec<usize>, input_width: usize) -> Vec<usize> {
     needed.extend(output_columns.iter().filter(|i| **i < input_width));
     needed.sort_unstable();
     needed.dedup();
@@ -290,16 +256,10 @@ fn below(output_columns: &[usize], mut needed: Vec<usize>, input_width: usize) -
 }
 
 pub fn columns(exprs: Vec<Expr>) -> Result<Vec<Column>> {
-    exprs
-        .into_iter()
-        .map(|expr| match expr {
-            Expr::Column(column) => Ok(column),
-            // Rewrites may wrap a column in its own name again.
-            Expr::Alias(alias) => match *alias.expr {
-                Expr::Column(column) => Ok(column),
-                other => Err(DataFusionError::Internal(format!("`{other}` where a column was expected"))),
-            },
-            other => Err(DataFusionError::Internal(format!("`{other}` where a column was expected"))),
-        })
-        .collect()
+    // Rewrites may wrap a column in its own name again.
+    let column = |expr: Expr| match expr.unalias() {
+        Expr::Column(column) => Ok(column),
+        other => Err(DataFusionError::Internal(format!("`{other}` where a column was expected"))),
+    };
+    exprs.into_iter().map(column).collect()
 }

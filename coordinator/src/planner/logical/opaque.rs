@@ -16,7 +16,6 @@ use crate::planner::text::types::closed;
 use arrow_schema::{DataType as Arrow, Field, FieldRef};
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{DFSchema, DataFusionError, Result, ScalarValue};
-use datafusion_expr::expr::ScalarFunction;
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion_expr::type_coercion::binary::comparison_coercion;
@@ -28,7 +27,6 @@ use datafusion_expr::{
 use datafusion_sql::sqlparser::ast::{self, Ident};
 use ef_proto::schema::DataType;
 use serde_json::{Value, json};
-use std::any::Any;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
@@ -127,7 +125,7 @@ fn hide_time(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let name = name(&form, Span::UNKNOWN);
     let function = by_name(&name).ok_or_else(|| DataFusionError::Internal(format!("no function {name}")))?;
     let input = input.as_ref().clone();
-    Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(function, vec![input]))))
+    Ok(Transformed::yes(function.call(vec![input])))
 }
 
 /// The form and place at the start of a text, and what follows.
@@ -191,8 +189,7 @@ impl Form {
 
 /// Sees through a call in a logical plan.
 pub fn of(function: &ScalarUDF) -> Option<&Opaque> {
-    let function: &dyn Any = function.inner().as_ref();
-    function.downcast_ref()
+    function.inner().downcast_ref()
 }
 
 impl ScalarUDFImpl for Opaque {

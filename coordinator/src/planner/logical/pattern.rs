@@ -7,9 +7,9 @@ use datafusion_common::{Column, DFSchemaRef, DataFusionError, Result};
 use datafusion_expr::{AggregateUDF, Expr, LogicalPlan, UserDefinedLogicalNodeCore};
 use ef_proto::plan::Skip;
 use std::cmp::Ordering;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fmt;
-use std::hash::{Hash, Hasher};
+use std::hash::Hash;
 use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -20,7 +20,7 @@ pub enum Read {
 }
 
 /// A pattern, without the table that it is matched against.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, Hash)]
 pub struct Pattern {
     pub variables: Vec<Variable>,
     /// A column for each item.
@@ -32,7 +32,7 @@ pub struct Pattern {
     pub within_ms: Option<u64>,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, Hash)]
 pub struct Variable {
     pub least: u32,
     pub most: Option<u32>,
@@ -59,7 +59,7 @@ pub struct Tie {
 }
 
 /// The keys, then the measures.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct MatchNode {
     pub input: Arc<LogicalPlan>,
     pub partition_by: Vec<Column>,
@@ -134,20 +134,8 @@ impl UserDefinedLogicalNodeCore for MatchNode {
             Expr::Column(column) => self.input.schema().index_of_column(column).ok(),
             _ => None,
         };
-        let mut needed = columns.iter().map(index).collect::<Option<Vec<usize>>>()?;
-        needed.sort_unstable();
-        needed.dedup();
-        Some(vec![needed])
-    }
-}
-
-impl Hash for MatchNode {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.input.hash(state);
-        self.partition_by.hash(state);
-        self.ties.hash(state);
-        self.items.hash(state);
-        format!("{:?}", self.pattern).hash(state);
+        let needed: BTreeSet<usize> = columns.iter().map(index).collect::<Option<_>>()?;
+        Some(vec![needed.into_iter().collect()])
     }
 }
 

@@ -5,14 +5,12 @@
 use arrow_schema::DataType as Arrow;
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{Column, DataFusionError, Result};
-use datafusion_expr::expr::AggregateFunction;
 use datafusion_expr::function::AccumulatorArgs;
 use datafusion_expr::logical_plan::Subquery;
 use datafusion_expr::{
     Accumulator, Aggregate, AggregateUDF, AggregateUDFImpl, Expr, LogicalPlan, LogicalPlanBuilder, Signature,
     Volatility,
 };
-use std::any::Any;
 use std::sync::{Arc, LazyLock};
 
 static ONLY: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| {
@@ -49,8 +47,7 @@ fn only_row(subquery: Subquery) -> Result<Subquery> {
     };
     let name = field.name().clone();
     let value = Expr::Column(Column::from((qualifier, field)));
-    let call =
-        Expr::AggregateFunction(AggregateFunction::new_udf(ONLY.clone(), vec![value], false, None, vec![], None));
+    let call = ONLY.call(vec![value]);
     let plan = LogicalPlanBuilder::from(subquery.subquery.clone()).aggregate(Vec::<Expr>::new(), vec![call])?;
     let value = Expr::Column(Column::from(plan.schema().qualified_field(0)));
     let plan = plan.project(vec![value.alias(name)])?.build()?;
@@ -62,10 +59,7 @@ pub fn value(aggregate: &Aggregate) -> Option<&Expr> {
     fn argument(expr: &Expr) -> Option<&Expr> {
         match expr {
             Expr::Alias(alias) => argument(&alias.expr),
-            Expr::AggregateFunction(call) => {
-                let function: &dyn Any = call.func.inner().as_ref();
-                function.downcast_ref::<Only>().and_then(|_| call.params.args.first())
-            }
+            Expr::AggregateFunction(call) if call.func.inner().is::<Only>() => call.params.args.first(),
             _ => None,
         }
     }

@@ -8,11 +8,11 @@ use datafusion_expr::{Expr, LogicalPlan, UserDefinedLogicalNodeCore, build_join_
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, HashSet};
 use std::fmt;
-use std::hash::{Hash, Hasher};
+use std::hash::Hash;
 use std::sync::Arc;
 
 /// The version that a row of the left side is joined with.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Versions {
     /// The version at the row's event time. The columns: the event time, and the start of each version.
     ByTime(Column, Column),
@@ -30,7 +30,7 @@ impl Versions {
 }
 
 /// The columns of the left side, then those of the version.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TemporalNode {
     pub left: Arc<LogicalPlan>,
     pub right: Arc<LogicalPlan>,
@@ -43,15 +43,6 @@ pub struct TemporalNode {
     pub filter: Option<Expr>,
     pub schema: DFSchemaRef,
     pub span: Span,
-}
-
-impl Hash for TemporalNode {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.left.hash(state);
-        self.right.hash(state);
-        self.on.hash(state);
-        self.filter.hash(state);
-    }
 }
 
 impl PartialOrd for TemporalNode {
@@ -121,12 +112,10 @@ impl UserDefinedLogicalNodeCore for TemporalNode {
                 None => needed[0].insert(*column),
             };
         }
-        for column in
-            self.expressions().iter().flat_map(|expr| expr.column_refs().into_iter().cloned().collect::<Vec<_>>())
-        {
-            match self.left.schema().maybe_index_of_column(&column) {
+        for column in self.expressions().iter().flat_map(Expr::column_refs) {
+            match self.left.schema().maybe_index_of_column(column) {
                 Some(index) => needed[0].insert(index),
-                None => needed[1].insert(self.right.schema().maybe_index_of_column(&column)?),
+                None => needed[1].insert(self.right.schema().maybe_index_of_column(column)?),
             };
         }
         Some(needed.into_iter().map(|columns| columns.into_iter().collect()).collect())

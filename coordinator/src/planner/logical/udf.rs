@@ -18,7 +18,6 @@ use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::Token;
 use ef_proto::function::module::{self, Form, digest, reference};
 use ef_proto::schema::{DataType, Field};
-use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -144,13 +143,11 @@ pub fn aggregate(name: &str, functions: &Functions) -> Option<Arc<AggregateUDF>>
 
 /// Sees through a call in a logical plan.
 pub fn of_scalar(function: &ScalarUDF) -> Option<&Function> {
-    let function: &dyn Any = function.inner().as_ref();
-    function.downcast_ref::<Own>().map(|own| own.function.as_ref())
+    function.inner().downcast_ref::<Own>().map(|own| own.function.as_ref())
 }
 
 pub fn of_aggregate(function: &AggregateUDF) -> Option<&Function> {
-    let function: &dyn Any = function.inner().as_ref();
-    function.downcast_ref::<Own>().map(|own| own.function.as_ref())
+    function.inner().downcast_ref::<Own>().map(|own| own.function.as_ref())
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]

@@ -4,6 +4,7 @@
 //! expression. Then [`resolve`] replaces the join over that scan by one node, which pairs each row of the left side with
 //! each item of its array.
 
+use crate::planner::logical::nodes::below;
 use crate::planner::text::diagnose::from_datafusion;
 use crate::planner::text::error::{PlannerError, Span};
 use crate::planner::text::types::closed;
@@ -19,7 +20,7 @@ use ef_proto::schema::{DataType, Field, Schema};
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 use std::fmt;
-use std::hash::{Hash, Hasher};
+use std::hash::Hash;
 use std::sync::Arc;
 
 /// The name of the column that holds the array or the number of times, below the node only.
@@ -48,8 +49,7 @@ impl TableSource for Items {
 pub fn scan(array: Expr, numbered: bool, span: Span) -> Result<LogicalPlan> {
     let ty = closed(&array.get_type(&DFSchema::empty())?)?;
     let Some(mut fields) = Unnest::items(&ty).filter(|fields| !fields.is_empty()) else {
-        let error = PlannerError::new(format!("UNNEST takes an array or a map, found {ty}"), span);
-        return Err(DataFusionError::External(Box::new(error)));
+        return Err(PlannerError::new(format!("UNNEST takes an array or a map, found {ty}"), span).into());
     };
     if numbered {
         fields.push(Field::new("ORDINALITY", DataType::Int32, false));
@@ -69,10 +69,7 @@ pub fn repeated(plan: LogicalPlan, mut columns: Vec<Expr>, times: Expr, span: Sp
 /// Makes nodes of all joins over UNNEST.
 pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
     let resolved = plan.transform_up_with_subqueries(|plan| match plan {
-        LogicalPlan::Join(join) => match items_of(&join.right) {
-            Some(_) => node(join).map(Transformed::yes),
-            None => Ok(Transformed::no(LogicalPlan::Join(join))),
-        },
+        LogicalPlan::Join(join) if items_of(&join.right).is_some() => node(join).map(Transformed::yes),
         other => Ok(Transformed::no(other)),
     });
     let plan = resolved.map_err(|error| from_datafusion(error, Span::UNKNOWN))?.data;
@@ -111,12 +108,9 @@ fn node(join: Join) -> Result<LogicalPlan> {
         (JoinType::Left, None) => true,
         (JoinType::Left, Some(_)) => {
             let error = PlannerError::new("LEFT JOIN UNNEST with a condition is not supported", items.span);
-            return Err(DataFusionError::External(Box::new(error.hint("accepted: ON TRUE, and a WHERE"))));
+            return Err(error.hint("accepted: ON TRUE, and a WHERE").into());
         }
-        _ => {
-            let error = PlannerError::new("this join with UNNEST is not supported", items.span);
-            return Err(DataFusionError::External(Box::new(error.hint(ACCEPTED))));
-        }
+        _ => return Err(PlannerError::new("this join with UNNEST is not supported", items.span).hint(ACCEPTED).into()),
     };
     let array = items.array.clone().transform(|expr| match expr {
         Expr::OuterReferenceColumn(_, column) => Ok(Transformed::yes(Expr::Column(column))),
@@ -138,7 +132,7 @@ fn node(join: Join) -> Result<LogicalPlan> {
 
 /// Pairs each row with each item of an array or entry of a map: the input's columns except the array, then the columns
 /// of the item.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct UnnestNode {
     pub input: Arc<LogicalPlan>,
     /// The last column of the input.
@@ -210,20 +204,7 @@ impl UserDefinedLogicalNodeCore for UnnestNode {
     }
 
     fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
-        let passed = self.passed();
-        let mut needed: Vec<usize> = output_columns.iter().copied().filter(|column| *column < passed).collect();
-        needed.push(passed);
-        needed.sort_unstable();
-        needed.dedup();
-        Some(vec![needed])
-    }
-}
-
-impl Hash for UnnestNode {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.input.hash(state);
-        self.array.hash(state);
-        (self.outer, self.numbered).hash(state);
+        Some(vec![below(output_columns, vec![self.passed()], self.passed())])
     }
 }
 

@@ -8,7 +8,7 @@ use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{DFSchema, Result};
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::utils::merge_schema;
-use datafusion_expr::{Cast, Expr, ExprSchemable, LogicalPlan, Operator};
+use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, Operator, cast};
 
 /// The branches of CASE and the arguments of COALESCE, GREATEST and LEAST in a whole plan.
 pub fn plan(plan: LogicalPlan) -> Result<LogicalPlan> {
@@ -38,22 +38,19 @@ fn align(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
                 then.chain(case.else_expr.iter_mut().map(|other| other.as_mut())).collect()
             }
             Expr::ScalarFunction(call) if takes_one_type(call.func.name()) => call.args.iter_mut().collect(),
-            _ => return Ok(if changed { Transformed::yes(expr) } else { Transformed::no(expr) }),
+            _ => return Ok(Transformed::new_transformed(expr, changed)),
         };
         changed |= as_doubles(places.iter_mut().map(|place| &mut **place).collect(), schema);
         let types: Vec<Option<Arrow>> = places.iter().map(|place| place.get_type(schema).ok()).collect();
-        let finest = types.iter().flatten().filter_map(timestamp_unit).max_by_key(|unit| rank(*unit));
-        let Some(unit) = finest else {
-            return Ok(if changed { Transformed::yes(expr) } else { Transformed::no(expr) });
-        };
+        let finest = types.iter().flatten().filter_map(timestamp_unit).max();
+        let Some(unit) = finest else { return Ok(Transformed::new_transformed(expr, changed)) };
         for (place, ty) in places.iter_mut().zip(&types) {
             if *ty == Some(Arrow::Date32) {
-                let date = std::mem::take(*place);
-                **place = Expr::Cast(Cast::new(Box::new(date), Arrow::Timestamp(unit, None)));
+                **place = cast(std::mem::take(*place), Arrow::Timestamp(unit, None));
                 changed = true;
             }
         }
-        Ok(if changed { Transformed::yes(expr) } else { Transformed::no(expr) })
+        Ok(Transformed::new_transformed(expr, changed))
     })
 }
 
@@ -88,8 +85,7 @@ fn as_doubles(places: Vec<&mut Expr>, schema: &DFSchema) -> bool {
     }
     for (place, ty) in places.into_iter().zip(&types) {
         if ty.as_ref().is_some_and(|ty| is_decimal(ty) || *ty == Arrow::Float32) {
-            let value = std::mem::take(place);
-            *place = Expr::Cast(Cast::new(Box::new(value), Arrow::Float64));
+            *place = cast(std::mem::take(place), Arrow::Float64);
         }
     }
     true
@@ -108,14 +104,5 @@ fn timestamp_unit(ty: &Arrow) -> Option<TimeUnit> {
     match ty {
         Arrow::Timestamp(unit, None) => Some(*unit),
         _ => None,
-    }
-}
-
-fn rank(unit: TimeUnit) -> u8 {
-    match unit {
-        TimeUnit::Second => 0,
-        TimeUnit::Millisecond => 1,
-        TimeUnit::Microsecond => 2,
-        TimeUnit::Nanosecond => 3,
     }
 }

@@ -4,7 +4,7 @@ use crate::planner::functions::LIBRARY;
 use crate::planner::text::edition::{Edition, since};
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{Column, DFSchema, ExprSchema, Result, ScalarValue, Spans, not_impl_err};
-use datafusion_expr::expr::{AggregateFunction, Exists, InSubquery, SetComparison, SetQuantifier};
+use datafusion_expr::expr::{Exists, InSubquery, SetComparison, SetQuantifier};
 use datafusion_expr::{
     BinaryExpr, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, binary_expr, lit, not, when,
 };
@@ -21,7 +21,7 @@ pub fn has_subquery(expr: &Expr) -> bool {
 
 /// Whether an expression has a part that no operator can evaluate: a subquery, or a column of an outer query.
 pub fn is_left_over(expr: &Expr) -> bool {
-    has_subquery(expr) || expr.exists(|expr| Ok(matches!(expr, Expr::OuterReferenceColumn(..)))).unwrap_or(false)
+    has_subquery(expr) || expr.contains_outer()
 }
 
 /// `NOT IN` with a correlated subquery.
@@ -134,11 +134,8 @@ fn opposite(op: Operator) -> Result<Operator> {
 
 /// TRUE or FALSE: whether the subquery has a row.
 fn exists(subquery: &LogicalPlan) -> Result<Expr> {
-    let max = LIBRARY.aggregates["max"].clone();
-    let one = AggregateFunction::new_udf(max, vec![lit(1)], false, None, vec![], None);
-    let plan = LogicalPlanBuilder::from(subquery.clone())
-        .aggregate(Vec::<Expr>::new(), vec![Expr::AggregateFunction(one).alias("__row")])?
-        .build()?;
+    let one = LIBRARY.aggregates["max"].call(vec![lit(1)]).alias("__row");
+    let plan = LogicalPlanBuilder::from(subquery.clone()).aggregate(Vec::<Expr>::new(), vec![one])?.build()?;
     Ok(Expr::ScalarSubquery(as_subquery(plan)).is_not_null())
 }
 

@@ -12,7 +12,7 @@ use crate::planner::logical::size;
 use crate::planner::text::edition::{Edition, since};
 use crate::planner::text::error::Span;
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
-use datafusion_common::{Column, DFSchema, DataFusionError, JoinType, NullEquality, Result, not_impl_err};
+use datafusion_common::{Column, DFSchema, JoinType, NullEquality, Result, not_impl_err};
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::utils::merge_schema;
 use datafusion_expr::{
@@ -113,7 +113,7 @@ fn is_lateral(plan: &LogicalPlan) -> bool {
 
 /// A plan that is not too large: each domain has the query around its subquery once more.
 fn fitting(plan: LogicalPlan) -> Result<LogicalPlan> {
-    size::plan(&plan, Span::UNKNOWN).map_err(|error| DataFusionError::External(Box::new(error)))?;
+    size::plan(&plan, Span::UNKNOWN)?;
     Ok(plan)
 }
 

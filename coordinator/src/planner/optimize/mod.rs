@@ -96,7 +96,7 @@ pub static OPTIONS: LazyLock<Arc<ConfigOptions>> = LazyLock::new(|| {
 
 /// An expression with the casts that its types need, and with its constants.
 pub fn typed(expr: Expr, schema: &DFSchemaRef) -> datafusion_common::Result<Expr> {
-    size::expression(&expr, &expr).map_err(|error| DataFusionError::External(Box::new(error)))?;
+    size::expression(&expr, &expr)?;
     let expr = align::expr(expr, schema)?;
     let info = SimplifyContext::builder().with_schema(schema.clone()).with_config_options(OPTIONS.clone()).build();
     let simplifier = ExprSimplifier::new(info);

@@ -4,6 +4,8 @@
 
 use std::fmt::{self, Display};
 
+use datafusion_common::DataFusionError;
+
 /// A place in the file, counted from 1. `UNKNOWN` is all 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Span {
@@ -94,6 +96,13 @@ impl PlannerError {
 }
 
 impl std::error::Error for PlannerError {}
+
+/// The error on its way through DataFusion; `from_datafusion` takes it out again.
+impl From<PlannerError> for DataFusionError {
+    fn from(error: PlannerError) -> DataFusionError {
+        DataFusionError::External(Box::new(error))
+    }
+}
 
 impl fmt::Display for PlannerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

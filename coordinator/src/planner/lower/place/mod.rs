@@ -206,8 +206,7 @@ impl Rules<'_> {
 
     /// The place in the text of a table's option, or else of the table.
     fn place_of(&self, table: &str, option: &str) -> Span {
-        let table = self.placement.catalog.tables.get(table);
-        table.map_or(Span::UNKNOWN, |table| *table.option_places.get(option).unwrap_or(&table.span))
+        self.placement.catalog.tables.get(table).map_or(Span::UNKNOWN, |table| table.place_of(option))
     }
 
     /// Columns of an input whose value belongs to one site, whichever of its edges a row comes by.

@@ -312,7 +312,7 @@ impl Rules<'_> {
             _ => is_late && *key == "late.table",
         });
         let statement = self.queries(kind, reader).next().map(|(_, span)| span).filter(|_| !is_late);
-        let option = || *table.option_places.get(side.unwrap_or("residency.columns")).unwrap_or(&table.span);
+        let option = || table.place_of(side.unwrap_or("residency.columns"));
         PlannerError::new(message, found.or(statement).unwrap_or_else(option)).hint(hint)
     }
 

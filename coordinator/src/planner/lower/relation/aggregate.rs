@@ -4,7 +4,7 @@ use super::expr::{self, is_non_null_literal, to_type};
 use super::rel::{Assign, Rel};
 use super::roles::{Role, Windowing};
 use super::{Lowering, fields, takes_no_changelog};
-use crate::planner::logical::nodes::{WINDOW_COLUMNS, window_types};
+use crate::planner::logical::nodes::WINDOW_COLUMNS;
 use crate::planner::logical::udf;
 use crate::planner::lower::graph::Graph;
 use crate::planner::lower::graph::columns::{below, column_of};
@@ -18,9 +18,9 @@ use ef_proto::function::Builtin;
 use ef_proto::function::marks::ONCE;
 use ef_proto::function::module::{REMOVE, shown};
 use ef_proto::plan::{
-    Aggregate, AggregateFunction, GroupAggregate, OperatorKind, Phase, Time, Window, WindowAggregate,
+    Aggregate, AggregateFunction, GroupAggregate, OperatorKind, Phase, Time, Window, WindowAggregate, bound_types,
 };
-use ef_proto::schema::{DataType, Field, Schema, Unit};
+use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeSet;
 
 /// A call of an aggregate function. Its argument and filter are expressions over the input's base.
@@ -157,8 +157,7 @@ impl Lowering<'_> {
         let aggregates = aggregates(&calls, &made.at[first_call..]);
         let mut schema: Vec<Field> = plain.keys.iter().map(|(key, name)| named(name, key)).collect();
         schema.extend(calls.iter().map(|call| call.out.clone()));
-        let time_type = if ltz { DataType::TimestampLtz(Unit::Milli) } else { DataType::Timestamp(Unit::Milli) };
-        let types = window_types(&time_type, zone.is_some());
+        let types = bound_types(ltz, zone.is_some());
         schema.extend(WINDOW_COLUMNS.iter().zip(types).map(|(name, ty)| Field::new(*name, ty, false)));
         let schema = Schema::new(schema);
         let kind = OperatorKind::WindowAggregate(WindowAggregate {

@@ -59,8 +59,7 @@ impl SideOutputs {
                         "table `{}`: 'late.table' = '{name}', but no GROUP BY over windows reads this table directly, so no row can be late",
                         source.table.name
                     );
-                    let span = *source.table.option_places.get("late.table").unwrap_or(&source.table.span);
-                    return Err(PlannerError::new(message, span)
+                    return Err(PlannerError::new(message, source.table.place_of("late.table"))
                         .hint("accepted: leave it out, or aggregate by window_start and window_end before any join, other GROUP BY or UNION with another table"));
                 }
             }

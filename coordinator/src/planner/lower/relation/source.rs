@@ -108,8 +108,7 @@ impl Sources {
                 if !catalog.tables.contains_key(side) {
                     let names: Vec<&str> = catalog.tables.keys().map(String::as_str).collect();
                     let message = format!("table `{}`: side table `{side}` does not exist", used.table.name);
-                    let span = *used.table.option_places.get(key).unwrap_or(&used.table.span);
-                    return Err(PlannerError::new(message, span).hint(near(side, names)));
+                    return Err(PlannerError::new(message, used.table.place_of(key)).hint(near(side, names)));
                 }
             }
             let site_key = used.common.site_key.iter().map(|column| ("site.key", column));
@@ -117,7 +116,7 @@ impl Sources {
             for (option, column) in site_key.chain(residency) {
                 let fail = |what: &str| {
                     let message = format!("table `{}`: '{option}': column `{column}` {what}", used.table.name);
-                    PlannerError::new(message, *used.table.option_places.get(option).unwrap_or(&used.table.span))
+                    PlannerError::new(message, used.table.place_of(option))
                 };
                 if used.table.column(column).is_none() {
                     let names = used.table.columns.iter().map(|column| column.field.name.as_str());
@@ -146,13 +145,12 @@ impl Sources {
 
     fn uses(&mut self, scan: &TableScan) -> Result<(), PlannerError> {
         let table = table_of(scan)?;
-        let connector = table.options.get("connector").map_or("", String::as_str);
+        let connector = table.connector();
         let is_for = |wanted| ef_connectors::names(wanted).any(|name| name == connector);
         if is_for(Use::LookedUp) && !is_for(Use::Read) {
             let message = format!("table `{}` with 'connector' = '{connector}' is no stream to read", table.name);
-            let span = *table.option_places.get("connector").unwrap_or(&table.span);
             let hint = "accepted: JOIN it FOR SYSTEM_TIME AS OF o.proc_time ON …, or INSERT INTO it";
-            return Err(PlannerError::new(message, span).hint(hint));
+            return Err(PlannerError::new(message, table.place_of("connector")).hint(hint));
         }
         let used = self.tables.entry(table.name.clone()).or_insert_with(|| Used {
             columns: BTreeSet::new(),
@@ -270,7 +268,7 @@ impl Sources {
 impl Used {
     /// Each record replaces the row of its key.
     fn is_upsert(&self) -> bool {
-        self.table.options.get("connector").is_some_and(|connector| connector == "upsert-kafka")
+        self.table.connector() == "upsert-kafka"
     }
 
     /// The newest row of each key, as a changelog; also of keys whose row is gone, as the last column says.
@@ -436,8 +434,7 @@ impl Used {
 /// The name of the table whose versions this join meets, if it is read as it is.
 fn versioned_table(plan: &LogicalPlan) -> Option<String> {
     let LogicalPlan::Extension(extension) = plan else { return None };
-    let node: &dyn std::any::Any = extension.node.as_any();
-    let mut plan = node.downcast_ref::<TemporalNode>()?.right.as_ref();
+    let mut plan = extension.node.as_any().downcast_ref::<TemporalNode>()?.right.as_ref();
     while keeps_versions(plan) {
         match plan {
             LogicalPlan::TableScan(scan) => return table_of(scan).ok().map(|table| table.name.clone()),
@@ -454,8 +451,7 @@ pub fn keeps_versions(plan: &LogicalPlan) -> bool {
 }
 
 fn table_of(scan: &TableScan) -> Result<&Arc<Table>, PlannerError> {
-    let source: &dyn std::any::Any = scan.source.as_ref();
-    match source.downcast_ref::<PlannerTable>() {
+    match scan.source.downcast_ref::<PlannerTable>() {
         Some(table) => Ok(&table.table),
         None => Err(PlannerError::new(format!("`{}` is not a table with a connector", scan.table_name), Span::UNKNOWN)),
     }

@@ -148,8 +148,7 @@ impl Lowering<'_> {
         let is_key = |at: usize| chosen.iter().any(|i| compared[*i].column == at);
         let values = physical.fields.iter().enumerate().filter(|(at, _)| !is_key(*at)).map(|(_, field)| field.clone());
         connector.fits(format.as_ref(), &Schema::new(values.collect())).map_err(|what| {
-            let place = *table.option_places.get("connector").unwrap_or(&table.span);
-            PlannerError::new(format!("table `{}`: {what}", table.name), place)
+            PlannerError::new(format!("table `{}`: {what}", table.name), table.place_of("connector"))
         })?;
 
         let identity = left.columns.iter().enumerate().map(|(at, column)| Expr::column(at, column.ty.clone()));

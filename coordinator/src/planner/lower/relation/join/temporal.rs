@@ -1,7 +1,7 @@
 //! Joins with the version at a row's event time.
 
 use super::side::{Both, Side};
-use crate::planner::logical::catalog::PlannerTable;
+use crate::planner::logical::catalog::scanned;
 use crate::planner::logical::temporal::{TemporalNode, Versions};
 use crate::planner::lower::graph::columns::column_of;
 use crate::planner::lower::relation::rel::Rel;
@@ -159,10 +159,8 @@ fn name(expr: &DfExpr) -> Option<&str> {
 fn primary_key(plan: &LogicalPlan) -> Vec<String> {
     let mut key = Vec::new();
     let _ = plan.apply_with_subqueries(|plan| {
-        if let LogicalPlan::TableScan(scan) = plan
-            && let Some(source) = scan.source.downcast_ref::<PlannerTable>()
-        {
-            key = source.table.primary_key.clone();
+        if let Some(table) = scanned(plan) {
+            key = table.primary_key.clone();
         }
         Ok(TreeNodeRecursion::Continue)
     });
