@@ -5,11 +5,12 @@ use crate::planner::functions::LIBRARY;
 use crate::planner::functions::names::is_aggregate;
 use crate::planner::logical::time::no_order;
 use crate::planner::statement::table_functions::TABLE_FUNCTIONS;
+use crate::planner::text::build::number;
 use crate::planner::text::error::PlannerError;
 use crate::planner::text::token::{span, unsupported};
 use datafusion_sql::sqlparser::ast::{
     Distinct, Expr, Fetch, Function, FunctionArguments, GroupByExpr, JoinOperator, LimitClause, OrderBy, OrderByExpr,
-    OrderByKind, Query, Select, SetExpr, SetOperator, SetQuantifier, Spanned, Value, WindowSpec, WindowType,
+    OrderByKind, Query, Select, SetExpr, SetOperator, SetQuantifier, Spanned, WindowSpec, WindowType,
 };
 
 /// `is_whole`: the query is no part of another one.
@@ -51,8 +52,7 @@ pub fn query(query: &Query, is_whole: bool) -> Result<(), PlannerError> {
 /// Replaces `FETCH FIRST n ROWS ONLY` by `LIMIT n`.
 pub fn fetch(query: &mut Query) {
     let Some(Fetch { with_ties: false, percent: false, quantity }) = &query.fetch else { return };
-    let one = || Expr::value(Value::Number("1".into(), false));
-    let rows = quantity.clone().unwrap_or_else(one);
+    let rows = quantity.clone().unwrap_or_else(|| number(1));
     match &mut query.limit_clause {
         Some(LimitClause::LimitOffset { limit: limit @ None, .. }) => *limit = Some(rows),
         Some(_) => return,
@@ -64,18 +64,13 @@ pub fn fetch(query: &mut Query) {
 fn set(body: &SetExpr) -> Result<(), PlannerError> {
     match body {
         SetExpr::SetOperation { op, set_quantifier, left, right } => {
-            let quantifier = match set_quantifier {
-                SetQuantifier::ByName | SetQuantifier::AllByName | SetQuantifier::DistinctByName => {
-                    Some("UNION BY NAME")
-                }
-                _ => None,
-            };
-            let what = match op {
-                SetOperator::Union => quantifier,
-                _ => None,
-            };
-            if let Some(what) = what {
-                return Err(unsupported(what, right.span(), "accepted: UNION ALL, UNION, INTERSECT, EXCEPT"));
+            use SetQuantifier::{AllByName, ByName, DistinctByName};
+            if *op == SetOperator::Union && matches!(set_quantifier, ByName | AllByName | DistinctByName) {
+                return Err(unsupported(
+                    "UNION BY NAME",
+                    right.span(),
+                    "accepted: UNION ALL, UNION, INTERSECT, EXCEPT",
+                ));
             }
             set(left)?;
             set(right)

@@ -2,12 +2,11 @@
 //! FROM.
 
 use crate::planner::statement::tokens::TABLE_ARGUMENT;
-use crate::planner::text::build::call;
+use crate::planner::text::build::{arguments, call};
 use crate::planner::text::error::PlannerError;
 use crate::planner::text::token::unsupported;
 use datafusion_sql::sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Ident, ObjectNamePart, Select,
-    Spanned, TableAlias, TableFactor, VisitMut, VisitorMut,
+    Expr, GroupByExpr, Ident, ObjectNamePart, Select, Spanned, TableAlias, TableFactor, VisitMut, visit_expressions_mut,
 };
 use std::ops::ControlFlow;
 
@@ -40,9 +39,8 @@ pub fn replace(select: &mut Select) -> Result<(), PlannerError> {
     let expr = call(Ident::with_span(grouped.span(), name), args);
     from.relation = TableFactor::TableFunction { expr, alias };
     exprs.extend(["window_start", "window_end", "window_time"].map(|name| Expr::Identifier(Ident::new(name))));
-    let mut bounds = Bounds(name);
-    let _ = select.projection.visit(&mut bounds);
-    let _ = select.having.visit(&mut bounds);
+    let _ = visit_expressions_mut(&mut select.projection, |expr| bound(name, expr));
+    let _ = visit_expressions_mut(&mut select.having, |expr| bound(name, expr));
     Ok(())
 }
 
@@ -69,13 +67,9 @@ fn input(relation: &TableFactor) -> Option<(Expr, Option<TableAlias>)> {
 
 /// The name and the arguments of a window.
 fn window(expr: &Expr) -> Option<(&'static str, Vec<Expr>)> {
-    let Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) = expr else { return None };
-    let name = WINDOWS.into_iter().find(|known| name.to_string().eq_ignore_ascii_case(known))?;
-    let arg = |arg: &FunctionArg| match arg {
-        FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr.clone()),
-        _ => None,
-    };
-    Some((name, list.args.iter().map(arg).collect::<Option<_>>()?))
+    let Expr::Function(function) = expr else { return None };
+    let name = WINDOWS.into_iter().find(|known| function.name.to_string().eq_ignore_ascii_case(known))?;
+    Some((name, arguments(function)?))
 }
 
 /// A column without its table.
@@ -89,21 +83,15 @@ fn last_name(expr: &Expr) -> Expr {
 }
 
 /// `TUMBLE_START(…)` is a column of the window function.
-struct Bounds(&'static str);
-
-impl VisitorMut for Bounds {
-    type Break = ();
-
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        let Expr::Function(function) = expr else { return ControlFlow::Continue(()) };
-        let name = function.name.to_string().to_uppercase();
-        let column = match name.strip_prefix(self.0) {
-            Some("_START") => "window_start",
-            Some("_END") => "window_end",
-            Some("_ROWTIME" | "_PROCTIME") => "window_time",
-            _ => return ControlFlow::Continue(()),
-        };
-        *expr = Expr::Identifier(Ident::with_span(expr.span(), column));
-        ControlFlow::Continue(())
-    }
+fn bound(window: &str, expr: &mut Expr) -> ControlFlow<()> {
+    let Expr::Function(function) = expr else { return ControlFlow::Continue(()) };
+    let name = function.name.to_string().to_uppercase();
+    let column = match name.strip_prefix(window) {
+        Some("_START") => "window_start",
+        Some("_END") => "window_end",
+        Some("_ROWTIME" | "_PROCTIME") => "window_time",
+        _ => return ControlFlow::Continue(()),
+    };
+    *expr = Expr::Identifier(Ident::with_span(expr.span(), column));
+    ControlFlow::Continue(())
 }

@@ -2,13 +2,13 @@
 //! there.
 
 use crate::planner::functions::names::is_aggregate;
-use crate::planner::text::build::{self, cast};
+use crate::planner::text::build::{self, cast, unnamed};
 use crate::planner::text::edition::{Edition, since};
 use crate::planner::text::error::PlannerError;
 use crate::planner::text::token::unsupported;
 use datafusion_sql::sqlparser::ast::{
-    Distinct, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Ident, Select, SelectItem,
-    SetExpr, SetOperator, SetQuantifier, Spanned, Value, VisitMut, VisitorMut,
+    Distinct, Expr, Function, FunctionArg, FunctionArguments, GroupByExpr, Ident, Select, SelectItem, SetExpr,
+    SetOperator, SetQuantifier, Spanned, Value, VisitMut, VisitorMut,
 };
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -133,10 +133,7 @@ impl Nulls<'_> {
     /// GROUPING and GROUPING_ID: a bit for each argument, 1 where it is not grouped by.
     fn grouping(&self, call: &Expr) -> u64 {
         let Expr::Function(Function { args: FunctionArguments::List(list), .. }) = call else { return 0 };
-        let is_missing = |arg: &FunctionArg| match arg {
-            FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => self.missing.contains(expr),
-            _ => false,
-        };
+        let is_missing = |arg: &FunctionArg| unnamed(arg).is_some_and(|expr| self.missing.contains(expr));
         list.args.iter().fold(0, |bits, arg| bits << 1 | u64::from(is_missing(arg)))
     }
 }

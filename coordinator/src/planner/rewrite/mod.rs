@@ -25,16 +25,17 @@ pub mod version;
 use crate::planner::logical::catalog::Catalog;
 use crate::planner::logical::opaque::{self, Form};
 use crate::planner::logical::udf;
+use crate::planner::rewrite::rewriter::visit;
 use crate::planner::statement::table_functions::TABLE_FUNCTIONS;
 use crate::planner::statement::ttl::STATE_TTL;
-use crate::planner::text::build::call;
+use crate::planner::text::build::{call, unnamed};
 use crate::planner::text::error::PlannerError;
 use crate::planner::text::token::{span, unsupported};
 use crate::planner::text::{interval, name, types};
 use datafusion_sql::sqlparser::ast::{
-    AccessExpr, CastKind, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName,
-    ObjectNamePart, OrderBy, OrderByKind, Query, Select, SelectItem, Spanned, Subscript, TableAlias, TableFactor,
-    UnaryOperator, Value, VisitMut, VisitorMut, visit_expressions_mut,
+    AccessExpr, CastKind, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectNamePart,
+    OrderBy, OrderByKind, Query, Select, SelectItem, Spanned, Subscript, TableAlias, TableFactor, UnaryOperator, Value,
+    VisitorMut, visit_expressions_mut,
 };
 use ef_proto::function::module;
 use ef_proto::secret::names_site;
@@ -47,10 +48,8 @@ pub use table_call::{Argument, ArgumentValue, TableCall};
 /// Rewrites a query; returns its table calls and the places of its names.
 pub fn query(query: &mut Query, catalog: &Catalog) -> Result<(Vec<TableCall>, Places), PlannerError> {
     let mut rewriter = Rewriter { own: catalog.functions.clone(), ttls: catalog.ttls.clone(), ..Rewriter::default() };
-    match VisitMut::visit(query, &mut rewriter) {
-        ControlFlow::Break(error) => Err(*error),
-        ControlFlow::Continue(()) => Ok((rewriter.calls, rewriter.places)),
-    }
+    visit(query, &mut rewriter)?;
+    Ok((rewriter.calls, rewriter.places))
 }
 
 /// Replaces `PI` without parentheses by a call, if the error reports it as an unknown column.
@@ -73,10 +72,7 @@ pub fn constant(query: &mut Query, error: &PlannerError) -> bool {
 /// Rewrites an expression of a DDL statement: no subqueries, no aggregates.
 pub fn expression(expr: &mut Expr, catalog: &Catalog) -> Result<(), PlannerError> {
     let mut rewriter = Rewriter { own: catalog.functions.clone(), scalar_only: true, ..Rewriter::default() };
-    match VisitMut::visit(expr, &mut rewriter) {
-        ControlFlow::Break(error) => Err(*error),
-        ControlFlow::Continue(()) => Ok(()),
-    }
+    visit(expr, &mut rewriter)
 }
 
 type Flow = ControlFlow<Box<PlannerError>>;
@@ -201,15 +197,9 @@ fn opaque(expr: &mut Expr) -> Result<(), PlannerError> {
     Ok(())
 }
 
-/// An UNNEST of the rows that an expression returns.
-fn items(array: Expr, alias: Option<TableAlias>) -> TableFactor {
-    TableFactor::UNNEST {
-        alias,
-        array_exprs: vec![array],
-        with_offset: false,
-        with_offset_alias: None,
-        with_ordinality: false,
-    }
+/// An UNNEST of the rows that expressions return.
+fn items(array_exprs: Vec<Expr>, alias: Option<TableAlias>, with_ordinality: bool) -> TableFactor {
+    TableFactor::UNNEST { alias, array_exprs, with_offset: false, with_offset_alias: None, with_ordinality }
 }
 
 /// Flink's names for the columns of a SELECT: the last part of a compound name, EXPR$n for an expression, and a number
@@ -256,7 +246,7 @@ impl Rewriter {
             _ => (None, &mut None),
         };
         if let Some(rows) = rows {
-            *factor = items(rows, alias.take());
+            *factor = items(vec![rows], alias.take(), false);
             return Ok(());
         }
         match factor {
@@ -283,17 +273,8 @@ impl Rewriter {
             TableFactor::Table { name, args: Some(args), alias, with_ordinality, .. }
                 if name.to_string().eq_ignore_ascii_case("UNNEST") =>
             {
-                let arrays = std::mem::take(&mut args.args).into_iter().filter_map(|arg| match arg {
-                    FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr),
-                    _ => None,
-                });
-                *factor = TableFactor::UNNEST {
-                    alias: alias.take(),
-                    array_exprs: arrays.collect(),
-                    with_offset: false,
-                    with_offset_alias: None,
-                    with_ordinality: *with_ordinality,
-                };
+                let arrays = args.args.iter().filter_map(unnamed).cloned().collect();
+                *factor = items(arrays, alias.take(), *with_ordinality);
                 Ok(())
             }
             TableFactor::Table { name, args: Some(args), alias, .. } => {
@@ -332,18 +313,9 @@ impl Rewriter {
             TableFactor::MatchRecognize { alias, .. } => {
                 let alias = alias.take();
                 let (mut input, recognize) = recognize::recognize(factor.clone(), self)?;
-                if let ControlFlow::Break(error) = VisitMut::visit(&mut input, self) {
-                    return Err(*error);
-                }
-                let call = TableCall {
-                    function: "MATCH_RECOGNIZE".into(),
-                    input,
-                    other: None,
-                    recognize: Some(Box::new(recognize)),
-                    partition_by: vec![],
-                    args: vec![],
-                    span: span(at),
-                };
+                visit(&mut input, self)?;
+                let recognize = Some(Box::new(recognize));
+                let call = TableCall { recognize, ..TableCall::new("MATCH_RECOGNIZE", input, span(at)) };
                 *factor = self.replace(call, alias);
                 Ok(())
             }
@@ -365,12 +337,9 @@ impl Rewriter {
             if let TableFactor::Table { alias, .. } | TableFactor::Derived { alias, .. } = &mut input {
                 *alias = None;
             }
-            if let ControlFlow::Break(error) = VisitMut::visit(&mut input, self) {
-                return Err(*error);
-            }
+            visit(&mut input, self)?;
             let args = vec![Argument { value: ArgumentValue::Millis(ttl.ms), span: ttl.span }];
-            let (function, span) = (STATE_TTL.to_string(), ttl.span);
-            let call = TableCall { function, input, other: None, recognize: None, partition_by: vec![], args, span };
+            let call = TableCall { args, ..TableCall::new(STATE_TTL, input, ttl.span) };
             *factor = self.replace(call, Some(alias));
         }
         Ok(())
@@ -383,8 +352,7 @@ impl Rewriter {
         if found.form != module::Form::Table {
             return Err(udf::misplaced(found, span(function.span())));
         }
-        let name = Ident::with_quote('`', udf::called(&found.name));
-        let name = ObjectName(vec![ObjectNamePart::Identifier(name)]);
+        let name = Ident::with_quote('`', udf::called(&found.name)).into();
         Ok(Some(Expr::Function(Function { name, ..function.clone() })))
     }
 

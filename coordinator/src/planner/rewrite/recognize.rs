@@ -7,15 +7,16 @@ use super::pattern::{ITEM, Item, Recognize, Tie, Variable};
 use super::rewriter::Rewriter;
 use crate::planner::functions::LIBRARY;
 use crate::planner::logical::pattern::Read;
+use crate::planner::rewrite::rewriter::visit;
 use crate::planner::statement::tokens::{INPUT, WITHIN};
-use crate::planner::text::build::call;
+use crate::planner::text::build::{arguments, call};
 use crate::planner::text::error::{PlannerError, near};
 use crate::planner::text::interval;
 use crate::planner::text::token::{span, unsupported};
 use datafusion_sql::sqlparser::ast::{
-    AfterMatchSkip, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, MatchRecognizePattern,
+    AfterMatchSkip, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, MatchRecognizePattern,
     MatchRecognizeSymbol, ObjectNamePart, OrderByExpr, RepetitionQuantifier, RowsPerMatch, Spanned, TableFactor, Value,
-    VisitMut, VisitorMut,
+    VisitorMut, visit_expressions_mut,
 };
 use ef_proto::plan::Skip;
 use std::ops::ControlFlow;
@@ -117,8 +118,8 @@ pub fn recognize(factor: TableFactor, rewriter: &mut Rewriter) -> Result<(TableF
             continue;
         }
         let variable = position(&definition.symbol, &variables)?;
-        reader.read(&mut condition)?;
-        visited(&mut condition, rewriter)?;
+        visit(&mut condition, &mut reader)?;
+        visit(&mut condition, rewriter)?;
         if variables[variable].condition.replace(condition).is_some() {
             let what = format!("variable `{}` is defined twice", definition.symbol.value);
             return Err(PlannerError::new(what, span(definition.symbol.span)));
@@ -126,22 +127,15 @@ pub fn recognize(factor: TableFactor, rewriter: &mut Rewriter) -> Result<(TableF
     }
     let mut made = Vec::new();
     for mut measure in measures {
-        reader.read(&mut measure.expr)?;
-        visited(&mut measure.expr, rewriter)?;
+        visit(&mut measure.expr, &mut reader)?;
+        visit(&mut measure.expr, rewriter)?;
         made.push((measure.expr, measure.alias));
     }
     let mut items = reader.items;
-    items.iter_mut().try_for_each(|item| visited(&mut item.expr, rewriter))?;
+    items.iter_mut().try_for_each(|item| visit(&mut item.expr, rewriter))?;
     let recognize =
         Recognize { partition_by, order_by, ties, variables, items, measures: made, skip, skip_variable, within_ms };
     Ok((table, recognize))
-}
-
-fn visited(expr: &mut Expr, rewriter: &mut Rewriter) -> Result<(), PlannerError> {
-    match VisitMut::visit(expr, rewriter) {
-        ControlFlow::Break(error) => Err(*error),
-        ControlFlow::Continue(()) => Ok(()),
-    }
 }
 
 type TokenSpan = datafusion_sql::sqlparser::tokenizer::Span;
@@ -212,13 +206,6 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn read(&mut self, expr: &mut Expr) -> Result<(), PlannerError> {
-        match VisitMut::visit(expr, self) {
-            ControlFlow::Break(error) => Err(*error),
-            ControlFlow::Continue(()) => Ok(()),
-        }
-    }
-
     /// The column that stands for an item.
     fn item(&mut self, variable: Option<usize>, read: Read, expr: Expr) -> Expr {
         let at = expr.span();
@@ -233,10 +220,27 @@ impl Reader<'_> {
     /// Removes the variables from the names of columns. Only one variable is allowed.
     fn variable_of(&self, expr: &mut Expr) -> Result<Option<usize>, PlannerError> {
         let at = expr.span();
-        let mut names = Names { variables: self.variables, found: Vec::new() };
-        let _ = VisitMut::visit(expr, &mut names);
-        names.found.dedup();
-        match names.found.as_slice() {
+        // The walk makes `v` of `a.v` and notes each column's variable; `None` for a column that names none.
+        let mut found = Vec::new();
+        let _: ControlFlow<()> = visit_expressions_mut(expr, |expr| {
+            match expr {
+                Expr::Identifier(_) => found.push(None),
+                Expr::CompoundIdentifier(parts) => {
+                    let variable = self.variables.iter().position(|name| *name == parts[0].value);
+                    found.push(variable);
+                    if variable.is_some() {
+                        parts.remove(0);
+                        if let [column] = parts.as_slice() {
+                            *expr = Expr::Identifier(column.clone());
+                        }
+                    }
+                }
+                _ => {}
+            }
+            ControlFlow::Continue(())
+        });
+        found.dedup();
+        match found.as_slice() {
             [] => Ok(None),
             [one] => Ok(*one),
             _ => {
@@ -260,7 +264,7 @@ impl Reader<'_> {
             _ => return Ok(None),
         };
         let name = function.name.to_string().to_uppercase();
-        let args = plain(function);
+        let args = arguments(function);
         self.is_unit = matches!(name.as_str(), "TIMESTAMPDIFF" | "TIMESTAMPADD");
         Ok(match name.as_str() {
             "FIRST" | "LAST" => {
@@ -308,15 +312,6 @@ impl Reader<'_> {
     }
 }
 
-fn plain(function: &Function) -> Option<Vec<Expr>> {
-    let FunctionArguments::List(list) = &function.args else { return None };
-    let expr = |arg: &FunctionArg| match arg {
-        FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr.clone()),
-        _ => None,
-    };
-    list.args.iter().map(expr).collect()
-}
-
 impl VisitorMut for Reader<'_> {
     type Break = Box<PlannerError>;
 
@@ -328,33 +323,5 @@ impl VisitorMut for Reader<'_> {
             }
             Err(error) => ControlFlow::Break(Box::new(error)),
         }
-    }
-}
-
-/// Makes `v` of `a.v` and notes the variables.
-struct Names<'a> {
-    variables: &'a [String],
-    found: Vec<Option<usize>>,
-}
-
-impl VisitorMut for Names<'_> {
-    type Break = ();
-
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        match expr {
-            Expr::Identifier(_) => self.found.push(None),
-            Expr::CompoundIdentifier(parts) => {
-                let variable = self.variables.iter().position(|name| *name == parts[0].value);
-                self.found.push(variable);
-                if variable.is_some() {
-                    parts.remove(0);
-                    if let [column] = parts.as_slice() {
-                        *expr = Expr::Identifier(column.clone());
-                    }
-                }
-            }
-            _ => {}
-        }
-        ControlFlow::Continue(())
     }
 }

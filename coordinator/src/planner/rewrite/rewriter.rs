@@ -4,7 +4,8 @@ use super::places::Places;
 use super::table_call::{TableCall, named};
 use crate::planner::logical::udf::Functions;
 use crate::planner::statement::ttl::Ttls;
-use datafusion_sql::sqlparser::ast::{TableAlias, TableFactor};
+use crate::planner::text::error::PlannerError;
+use datafusion_sql::sqlparser::ast::{TableAlias, TableFactor, VisitMut, VisitorMut};
 
 #[derive(Default)]
 pub struct Rewriter {
@@ -26,4 +27,12 @@ impl Rewriter {
         self.calls.push(call);
         named(name, alias)
     }
+}
+
+/// Walks `node` with a visitor that stops at its first error.
+pub fn visit(
+    node: &mut impl VisitMut,
+    visitor: &mut impl VisitorMut<Break = Box<PlannerError>>,
+) -> Result<(), PlannerError> {
+    node.visit(visitor).break_value().map_or(Ok(()), |error| Err(*error))
 }

@@ -2,12 +2,12 @@
 
 use super::rewriter::Rewriter;
 use super::table_call::TableCall;
+use crate::planner::rewrite::rewriter::visit;
 use crate::planner::statement::dialect::Flink;
 use crate::planner::text::error::PlannerError;
 use crate::planner::text::token::span;
-use datafusion_sql::sqlparser::ast::{Query, SetExpr, SetOperator, SetQuantifier, Spanned, TableFactor, VisitMut};
+use datafusion_sql::sqlparser::ast::{Query, SetExpr, SetOperator, SetQuantifier, Spanned, TableFactor};
 use datafusion_sql::sqlparser::parser::Parser;
-use std::ops::ControlFlow;
 
 pub const EXCEPT_ALL: &str = "EXCEPT ALL";
 pub const INTERSECT_ALL: &str = "INTERSECT ALL";
@@ -37,21 +37,10 @@ pub fn replace(body: &mut SetExpr, rewriter: &mut Rewriter) -> Result<(), Planne
             pipe_operators: vec![],
         };
         let mut factor = TableFactor::Derived { lateral: false, subquery: Box::new(query), alias: None, sample: None };
-        match VisitMut::visit(&mut factor, rewriter) {
-            ControlFlow::Break(error) => Err(*error),
-            ControlFlow::Continue(()) => Ok(factor),
-        }
+        visit(&mut factor, rewriter).map(|()| factor)
     };
     let (input, other) = (side(left)?, side(right)?);
-    let call = TableCall {
-        function: function.into(),
-        input,
-        other: Some(other),
-        recognize: None,
-        partition_by: vec![],
-        args: vec![],
-        span: at,
-    };
+    let call = TableCall { other: Some(other), ..TableCall::new(function, input, at) };
     let factor = rewriter.replace(call, None);
     let query = Parser::new(&Flink).try_with_sql(&format!("SELECT * FROM {factor}")).and_then(|mut p| p.parse_query());
     *body = *query.map_err(|error| PlannerError::new(error.to_string(), at))?.body;

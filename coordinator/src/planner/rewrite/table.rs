@@ -2,16 +2,16 @@
 
 use super::rewriter::Rewriter;
 use super::table_call::{Argument, ArgumentValue, TableCall, named};
+use crate::planner::rewrite::rewriter::visit;
 use crate::planner::statement::table_functions::{ParameterKind, TABLE_FUNCTIONS, TableFunction};
 use crate::planner::statement::tokens::TABLE_ARGUMENT;
+use crate::planner::text::build::arguments;
 use crate::planner::text::error::{PlannerError, Span};
 use crate::planner::text::interval;
 use crate::planner::text::token::span;
 use datafusion_sql::sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, ObjectNamePart, Spanned, TableFactor,
-    VisitMut,
+    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, Spanned, TableFactor,
 };
-use std::ops::ControlFlow;
 
 impl Rewriter {
     /// `f(TABLE t, …)` with positional or named arguments.
@@ -57,15 +57,7 @@ impl Rewriter {
             }
             given_at[slot] = value_at;
         }
-        let mut call = TableCall {
-            function: name.clone(),
-            input: nothing(),
-            other: None,
-            recognize: None,
-            partition_by: vec![],
-            args: vec![],
-            span: at,
-        };
+        let mut call = TableCall::new(&name, named(ObjectName(vec![]), None), at);
         for ((parameter, kind), (value, at)) in shape.parameters.iter().zip(slots.into_iter().zip(given_at)) {
             let Some(value) = value else {
                 if kind.is_optional() {
@@ -79,9 +71,7 @@ impl Rewriter {
                         return wrong(format!("`{value}` is not a table"), at);
                     };
                     (call.input, call.partition_by) = (input, partition_by);
-                    if let ControlFlow::Break(error) = VisitMut::visit(&mut call.input, self) {
-                        return Err(*error);
-                    }
+                    visit(&mut call.input, self)?;
                     continue;
                 }
                 ParameterKind::Descriptor | ParameterKind::OptionalDescriptor => match descriptor(value) {
@@ -116,13 +106,6 @@ impl Rewriter {
 
 /// `TABLE_ARGUMENT(t, k…)` (the tokens' pre-pass; `t` may be a subquery), a name, or a subquery.
 fn table_argument(value: &Expr) -> Option<(TableFactor, Vec<Ident>)> {
-    let table = |parts: Vec<Ident>| {
-        let mut factor = nothing();
-        if let TableFactor::Table { name, .. } = &mut factor {
-            *name = ObjectName(parts.into_iter().map(ObjectNamePart::Identifier).collect());
-        }
-        factor
-    };
     let path = |expr: &Expr| match expr {
         Expr::Identifier(ident) => Some(vec![ident.clone()]),
         Expr::CompoundIdentifier(parts) => Some(parts.clone()),
@@ -130,19 +113,15 @@ fn table_argument(value: &Expr) -> Option<(TableFactor, Vec<Ident>)> {
     };
     match value {
         Expr::Function(function) if function.name.to_string() == TABLE_ARGUMENT => {
-            let FunctionArguments::List(list) = &function.args else { return None };
-            let mut args = list.args.iter().map(|arg| match arg {
-                FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr),
-                _ => None,
-            });
-            let (input, _) = table_argument(args.next()??)?;
-            let partition_by = args.map(|key| path(key?)?.pop()).collect::<Option<Vec<_>>>()?;
-            Some((input, partition_by))
+            let args = arguments(function)?;
+            let (table, keys) = args.split_first()?;
+            let partition_by = keys.iter().map(|key| path(key)?.pop()).collect::<Option<_>>()?;
+            Some((table_argument(table)?.0, partition_by))
         }
         Expr::Subquery(query) => {
             Some((TableFactor::Derived { lateral: false, subquery: query.clone(), alias: None, sample: None }, vec![]))
         }
-        other => Some((table(path(other)?), vec![])),
+        other => Some((named(path(other)?.into(), None), vec![])),
     }
 }
 
@@ -152,9 +131,8 @@ fn descriptor(value: &Expr) -> Option<Vec<Ident>> {
     if !function.name.to_string().eq_ignore_ascii_case("DESCRIPTOR") {
         return None;
     }
-    let FunctionArguments::List(list) = &function.args else { return None };
-    let columns = list.args.iter().map(|arg| match arg {
-        FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Identifier(ident))) => Some(ident.clone()),
+    let columns = arguments(function)?.into_iter().map(|arg| match arg {
+        Expr::Identifier(ident) => Some(ident),
         _ => None,
     });
     columns.collect::<Option<Vec<_>>>().filter(|columns| !columns.is_empty())
@@ -163,16 +141,11 @@ fn descriptor(value: &Expr) -> Option<Vec<Ident>> {
 /// `MAP['key', 'value', …]`.
 fn words(value: &Expr) -> Option<Vec<(String, String)>> {
     let Expr::Function(function) = value else { return None };
-    let FunctionArguments::List(list) = &function.args else { return None };
-    let texts = list.args.iter().map(|arg| match arg {
-        FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Value(text))) => text.value.clone().into_string(),
+    let texts = arguments(function)?.into_iter().map(|arg| match arg {
+        Expr::Value(text) => text.value.into_string(),
         _ => None,
     });
     let texts = texts.collect::<Option<Vec<String>>>()?;
     let is_map = function.name.to_string().eq_ignore_ascii_case("MAP") && !texts.is_empty() && texts.len() % 2 == 0;
     is_map.then(|| texts.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect())
-}
-
-fn nothing() -> TableFactor {
-    named(ObjectName(vec![]), None)
 }

@@ -21,9 +21,15 @@ pub struct TableCall {
 }
 
 impl TableCall {
+    /// A call of `function` with the table `input` as its only argument.
+    pub fn new(function: &str, input: TableFactor, span: Span) -> TableCall {
+        let function = function.into();
+        TableCall { function, input, other: None, recognize: None, partition_by: vec![], args: vec![], span }
+    }
+
     /// The name of the table that stands for the n-th call of a query.
     pub fn reference(n: usize) -> ObjectName {
-        ObjectName(vec![ObjectNamePart::Identifier(Ident::new(format!("{REFERENCE}{n}")))])
+        Ident::new(format!("{REFERENCE}{n}")).into()
     }
 
     pub fn by_reference(name: &ObjectName) -> Option<usize> {

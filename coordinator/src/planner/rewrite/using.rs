@@ -162,7 +162,7 @@ fn has_common_columns(tree: &TableWithJoins) -> bool {
         })
 }
 
-fn nested(factor: &TableFactor) -> Option<&TableWithJoins> {
+pub fn nested(factor: &TableFactor) -> Option<&TableWithJoins> {
     match factor {
         TableFactor::NestedJoin { table_with_joins, .. } => Some(table_with_joins),
         _ => None,

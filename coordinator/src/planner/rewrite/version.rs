@@ -1,6 +1,7 @@
 //! `FOR SYSTEM_TIME AS OF`: checks its position, and adds its time to the condition of the join.
 
 use crate::planner::logical::lookup;
+use crate::planner::rewrite::using::nested;
 use crate::planner::text::error::PlannerError;
 use crate::planner::text::token::{span, unsupported};
 use datafusion_sql::sqlparser::ast::{
@@ -79,12 +80,5 @@ fn mark_tree(tree: &mut TableWithJoins) {
             let at = span(time.span());
             *condition = lookup::mark(condition.clone(), time, at, table);
         }
-    }
-}
-
-fn nested(relation: &TableFactor) -> Option<&TableWithJoins> {
-    match relation {
-        TableFactor::NestedJoin { table_with_joins, .. } => Some(table_with_joins),
-        _ => None,
     }
 }

@@ -1,7 +1,7 @@
 //! Flink's lexical rules, and the expressions that only Flink has.
 
 use super::{expression, json};
-use crate::planner::text::build::call;
+use crate::planner::text::build::{call, string};
 use crate::planner::text::edition::{Edition, since};
 use crate::planner::text::token::span;
 use crate::planner::text::types::{self, Fit};
@@ -112,7 +112,7 @@ fn parse_cast(parser: &mut Parser, kind: CastKind) -> Result<Expr, ParserError> 
         if null { (types::parse_type(parser)?.0, Fit::Any, None) } else { types::parse_cast_type(parser)? };
     parser.expect_token(&Token::RParen)?;
     let digits = digits.filter(|_| since(Edition::Second));
-    let data_type = digits.map_or_else(|| types::written(&ty, at), |digits| types::written_with(&ty, digits, at));
+    let data_type = types::written(&ty, digits, at);
     let cast = Expr::Cast { kind, expr: Box::new(expr), data_type, array: false, format: None };
     let number = |n: u64| Expr::Value(ast::Value::Number(n.to_string(), false).with_empty_span());
     let cut = |cast: Expr, n: u64| call(Ident::new("SUBSTRING"), vec![cast, number(1), number(n)]);
@@ -121,10 +121,7 @@ fn parse_cast(parser: &mut Parser, kind: CastKind) -> Result<Expr, ParserError> 
         // Longer than any text.
         Fit::Most(n) if n >= i32::MAX as u64 => cast,
         Fit::Most(n) => cut(cast, n),
-        Fit::Exactly(n) => {
-            let blank = Expr::Value(ast::Value::SingleQuotedString(" ".into()).with_empty_span());
-            call(Ident::new("RPAD"), vec![cut(cast, n), number(n), blank])
-        }
+        Fit::Exactly(n) => call(Ident::new("RPAD"), vec![cut(cast, n), number(n), string(" ")]),
         Fit::Digits(digits) => {
             let unit = match digits {
                 0 => ast::DateTimeField::Second,

@@ -2,7 +2,7 @@
 //! `BETWEEN SYMMETRIC`. They become calls with plain arguments.
 
 use crate::planner::text::build::{call, string};
-use crate::planner::text::token::{expect_word, peek_word, span, word};
+use crate::planner::text::token::{expect_word, span, unexpected, word, words};
 use crate::planner::text::types;
 use datafusion_sql::sqlparser::ast::{CastKind, Expr, Ident, UnaryOperator, Value};
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
@@ -47,20 +47,14 @@ pub fn json_function(parser: &mut Parser) -> Result<Expr> {
 }
 
 fn cast(expr: Expr, ty: &DataType, kind: CastKind, at: &datafusion_sql::sqlparser::tokenizer::TokenWithSpan) -> Expr {
-    let data_type = types::written(ty, span(at.span));
+    let data_type = types::written(ty, None, span(at.span));
     Expr::Cast { kind, expr: Box::new(expr), data_type, array: false, format: None }
 }
 
 /// Reads the one of these alternatives, of one or two words, that comes next.
 fn one_of<'a>(parser: &mut Parser, accepted: &[&'a str]) -> Result<&'a str> {
-    let is_next =
-        |parser: &Parser, words: &str| words.split(' ').enumerate().all(|(n, word)| peek_word(parser, n, word));
-    let Some(found) = accepted.iter().copied().find(|words| is_next(parser, words)) else {
-        let next = parser.peek_token();
-        return parser.expected(&accepted.join(", "), next);
-    };
-    found.split(' ').for_each(|_| drop(parser.next_token()));
-    Ok(found)
+    let found = accepted.iter().copied().find(|phrase| words(parser, phrase));
+    found.map_or_else(|| unexpected(parser, &accepted.join(", ")), Ok)
 }
 
 /// `{NULL | ERROR | DEFAULT x} ON {EMPTY | ERROR}`: (mode, default) on empty, then on error.
@@ -114,20 +108,17 @@ fn on(parser: &mut Parser) -> Result<usize> {
 /// `x IS [NOT] JSON [VALUE | SCALAR | ARRAY | OBJECT]`, `x [NOT] BETWEEN SYMMETRIC a AND b`, `x IS [NOT] DISTINCT FROM y`.
 /// None: another operator comes next. `level`: the precedence of BETWEEN.
 pub fn infix(parser: &mut Parser, left: &Expr, level: u8) -> Option<Result<Expr>> {
-    let is = |n: usize, expected: &str| peek_word(parser, n, expected);
-    let (is_not, not) = (usize::from(is(1, "NOT")), usize::from(is(0, "NOT")));
-    if is(0, "IS") && is(1 + is_not, "DISTINCT") && is(2 + is_not, "FROM") {
-        return Some(distinct(parser, left, is_not == 1, level));
-    }
-    let (words, negated, is_json) = if is(0, "IS") && is(1 + is_not, "JSON") {
-        (2 + is_not, is_not == 1, true)
-    } else if is(not, "BETWEEN") && is(not + 1, "SYMMETRIC") {
-        (2 + not, not == 1, false)
-    } else {
-        return None;
+    // Takes one of two phrases, and says whether it is the one with NOT.
+    let takes = |parser: &mut Parser, plain: &str, not: &str| {
+        if words(parser, plain) { Some(false) } else { words(parser, not).then_some(true) }
     };
-    (0..words).for_each(|_| drop(parser.next_token()));
-    let found = if is_json { json_kind(parser, left) } else { symmetric(parser, left, level) };
+    if let Some(negated) = takes(parser, "IS DISTINCT FROM", "IS NOT DISTINCT FROM") {
+        return Some(distinct(parser, left, negated, level));
+    }
+    let (negated, found) = match takes(parser, "IS JSON", "IS NOT JSON") {
+        Some(negated) => (negated, json_kind(parser, left)),
+        None => (takes(parser, "BETWEEN SYMMETRIC", "NOT BETWEEN SYMMETRIC")?, symmetric(parser, left, level)),
+    };
     Some(found.map(|expr| match negated {
         true => Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(expr) },
         false => expr,
@@ -136,7 +127,6 @@ pub fn infix(parser: &mut Parser, left: &Expr, level: u8) -> Option<Result<Expr>
 
 /// sqlparser would read a following AND as part of the right side.
 fn distinct(parser: &mut Parser, left: &Expr, negated: bool, level: u8) -> Result<Expr> {
-    (0..3 + usize::from(negated)).for_each(|_| drop(parser.next_token()));
     let sides = (Box::new(left.clone()), Box::new(parser.parse_subexpr(level)?));
     Ok(match negated {
         true => Expr::IsNotDistinctFrom(sides.0, sides.1),

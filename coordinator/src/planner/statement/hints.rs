@@ -37,13 +37,13 @@ impl Hints {
         let text = text.trim_start_matches('+');
         let tokens = Tokenizer::new(&Flink, text).tokenize_with_location().map_err(|e| wrong(e.into()))?;
         let mut parser = Parser::new(&Flink).with_tokens_with_locations(tokens);
+        let select = before.as_deref().filter(|token| is_select(token)).map(|token| token.span.start);
         let mut given = None;
         while parser.peek_token_ref().token != Token::EOF {
             if word(&mut parser, "OPTIONS") {
                 given = Some(options(&mut parser).map_err(wrong)?);
             } else if word(&mut parser, STATE_TTL) {
                 let ttls = ttl::parse(options(&mut parser).map_err(wrong)?, at)?;
-                let select = before.as_deref().filter(|token| is_select(token)).map(|token| token.span.start);
                 let Some(place) = select else {
                     let error = PlannerError::new("the hint STATE_TTL behind no SELECT", at);
                     return Err(error.hint("accepted: SELECT /*+ STATE_TTL('t' = '1 d') */ … FROM t"));
@@ -51,7 +51,6 @@ impl Hints {
                 self.ttls.entry((place.line, place.column)).or_default().extend(ttls);
             } else if word(&mut parser, LOOKUP) {
                 let given = options(&mut parser).map_err(wrong)?;
-                let select = before.as_deref().filter(|token| is_select(token)).map(|token| token.span.start);
                 let select = select.ok_or_else(|| lookup_hint::behind_no_select(at))?;
                 self.lookups.push(LookupHint::parse(given, select, at)?);
             } else {
@@ -110,17 +109,8 @@ impl Hints {
         let is_taken = |name: &String| self.tables.iter().any(|t| t.name.text == *name && t.options.values != values);
         let name = (1..).map(named).find(|name| !is_taken(name)).unwrap_or_default();
         *table = Word { value: name.clone(), quote_style: Some('`'), keyword: Keyword::NoKeyword };
-        self.tables.push(CreateTable {
-            name: Name { text: name, span: span(place) },
-            unless_exists: true,
-            columns: vec![],
-            watermark: None,
-            primary_key: vec![],
-            partitioned_by: vec![],
-            options: Options { values, places },
-            like: Some(Like::all_of(like)),
-            query: None,
-        });
+        let empty = CreateTable::new(Name { text: name, span: span(place) }, true);
+        self.tables.push(CreateTable { options: Options { values, places }, like: Some(Like::all_of(like)), ..empty });
     }
 }
 

@@ -4,9 +4,9 @@
 
 use super::expression::Result;
 use crate::planner::text::build::{call, string};
-use crate::planner::text::token::{expect_word, peek_word, word};
+use crate::planner::text::token::{peek_word, unexpected, word, words};
 use datafusion_sql::sqlparser::ast::{Expr, Ident};
-use datafusion_sql::sqlparser::parser::{Parser, ParserError};
+use datafusion_sql::sqlparser::parser::Parser;
 use datafusion_sql::sqlparser::tokenizer::Token;
 
 /// The functions, the internal names of their calls with keywords, and the default for NULL values.
@@ -53,12 +53,7 @@ fn parse(parser: &mut Parser, name: &str, with_words: &str, default: &str, colon
 
 /// `NULL ON NULL` or `ABSENT ON NULL`.
 fn on_null(parser: &mut Parser) -> Option<&'static str> {
-    let mode = ["NULL", "ABSENT"].into_iter().find(|mode| peek_word(parser, 0, mode))?;
-    let is_clause = peek_word(parser, 1, "ON") && peek_word(parser, 2, "NULL");
-    is_clause.then(|| {
-        (0..3).for_each(|_| drop(parser.next_token()));
-        mode
-    })
+    ["NULL", "ABSENT"].into_iter().find(|mode| words(parser, &format!("{mode} ON NULL")))
 }
 
 /// Reads a key with its value. False: a single value, as a user-defined function may take it.
@@ -73,12 +68,8 @@ fn field(parser: &mut Parser, args: &mut Vec<Expr>, colon: u8) -> Result<bool> {
     }
     args.push(parser.parse_subexpr(colon)?);
     if !(word(parser, "VALUE") || parser.consume_token(&Token::Colon)) {
-        return if has_key { Err(missing(parser)) } else { Ok(false) };
+        return if has_key { unexpected(parser, "VALUE") } else { Ok(false) };
     }
     args.push(parser.parse_expr()?);
     Ok(true)
-}
-
-fn missing(parser: &mut Parser) -> ParserError {
-    expect_word(parser, "VALUE").err().unwrap_or(ParserError::ParserError("Expected: VALUE".into()))
 }

@@ -5,7 +5,7 @@ use super::tree::{
     CONSTRAINTS, ColumnDefKind, CreateTable, GENERATED, Like, METADATA, OPTIONS, PARTITIONS, PARTS, Rule, WATERMARKS,
 };
 use crate::planner::text::error::PlannerError;
-use crate::planner::text::token::{expect_word, word};
+use crate::planner::text::token::{expect_word, unexpected, word};
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::Token;
 
@@ -27,8 +27,7 @@ pub fn like(parser: &mut Parser) -> Result<Like, ParserError> {
             } else if let Some(part) = PARTS.iter().position(|part| word(parser, part)) {
                 rules[part] = rule;
             } else {
-                let found = parser.peek_token();
-                return parser.expected(&format!("ALL, {}", PARTS.join(", ")), found);
+                return unexpected(parser, &format!("ALL, {}", PARTS.join(", ")));
             }
         }
     }

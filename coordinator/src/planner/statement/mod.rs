@@ -17,7 +17,7 @@ pub mod ttl;
 use crate::planner::text::diagnose::from_parser;
 use crate::planner::text::error::{PlannerError, Span, edit_distance};
 use crate::planner::text::name::Name;
-use crate::planner::text::token::{expect_word, peek_word, span, word};
+use crate::planner::text::token::{expect_word, peek_word, span, unexpected, word};
 use crate::planner::text::vars::Substituted;
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::Token;
@@ -42,8 +42,7 @@ pub fn parse(source: &Substituted) -> Result<(Vec<Statement>, Ttls, Vec<String>)
         if start.token == Token::EOF {
             break;
         }
-        if peek_word(&parser, 0, "END") && set.is_some() {
-            parser.next_token();
+        if set.is_some() && word(&mut parser, "END") {
             set = None;
         } else if peek_word(&parser, 0, "BEGIN")
             || peek_word(&parser, 0, "EXECUTE") && peek_word(&parser, 1, "STATEMENT")
@@ -194,12 +193,10 @@ fn create_function(parser: &mut Parser) -> Result<Kind, ParserError> {
     let at = span(parser.peek_token().span);
     let source = Name { text: string(parser)?, span: at };
     if word(parser, "LANGUAGE") && !word(parser, "WASM") {
-        let found = parser.peek_token();
-        return parser.expected("WASM: functions are modules of WebAssembly, made from Rust, C and others", found);
+        return unexpected(parser, "WASM: functions are modules of WebAssembly, made from Rust, C and others");
     }
     if peek_word(parser, 0, "USING") {
-        let found = parser.peek_token();
-        return parser.expected("the module behind AS, as in CREATE FUNCTION f AS 'file.wasm'", found);
+        return unexpected(parser, "the module behind AS, as in CREATE FUNCTION f AS 'file.wasm'");
     }
     Ok(Kind::CreateFunction { name, source, unless_exists })
 }
@@ -218,8 +215,7 @@ fn drop_object(parser: &mut Parser) -> Result<Kind, ParserError> {
     } else if word(parser, "FUNCTION") {
         Dropped::Function
     } else {
-        let found = parser.peek_token();
-        return parser.expected("TABLE, VIEW, MODEL or FUNCTION", found);
+        return unexpected(parser, "TABLE, VIEW, MODEL or FUNCTION");
     };
     let if_exists = word(parser, "IF");
     if if_exists {
@@ -254,10 +250,7 @@ fn show(parser: &mut Parser) -> Result<Kind, ParserError> {
     ];
     match all.into_iter().find(|(name, _)| word(parser, name)) {
         Some((_, shown)) => Ok(Kind::Show(shown)),
-        None => {
-            let found = parser.peek_token();
-            parser.expected("TABLES, VIEWS, MODELS or FUNCTIONS", found)
-        }
+        None => unexpected(parser, "TABLES, VIEWS, MODELS or FUNCTIONS"),
     }
 }
 
@@ -270,14 +263,12 @@ fn reset(parser: &mut Parser) -> Result<Kind, ParserError> {
 fn insert(parser: &mut Parser) -> Result<Kind, ParserError> {
     parser.next_token();
     if peek_word(parser, 0, "OVERWRITE") {
-        let found = parser.peek_token();
-        return parser.expected("INTO (INSERT OVERWRITE is not supported)", found);
+        return unexpected(parser, "INTO (INSERT OVERWRITE is not supported)");
     }
     expect_word(parser, "INTO")?;
     let table = name(parser)?;
     if peek_word(parser, 0, "PARTITION") {
-        let found = parser.peek_token();
-        return parser.expected("a query (PARTITION (…) of an INSERT is not supported)", found);
+        return unexpected(parser, "a query (PARTITION (…) of an INSERT is not supported)");
     }
     let listed = parser.peek_token().token == Token::LParen
         && !["SELECT", "WITH", "VALUES"].iter().any(|word| peek_word(parser, 1, word))

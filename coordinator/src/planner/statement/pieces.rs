@@ -2,7 +2,7 @@
 
 use crate::planner::text::error::Span;
 use crate::planner::text::name::Name;
-use crate::planner::text::token::{expect_word, peek_word, span, word};
+use crate::planner::text::token::{expect_word, span, unexpected, word, words};
 use crate::planner::text::types;
 use datafusion_sql::sqlparser::ast::Ident;
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
@@ -12,15 +12,12 @@ use std::collections::BTreeMap;
 
 /// A quoted string, or bare words as in `table.exec.state.ttl`.
 pub fn option_word(parser: &mut Parser, accepted: &str) -> Result<String, ParserError> {
-    let mut text = match parser.next_token() {
-        token if matches!(token.token, Token::SingleQuotedString(_) | Token::Word(_) | Token::Number(..)) => {
-            match token.token {
-                Token::SingleQuotedString(text) => return Ok(text),
-                Token::Word(word) => word.value,
-                other => other.to_string(),
-            }
-        }
-        token => return parser.expected(accepted, token),
+    let token = parser.next_token();
+    let mut text = match token.token {
+        Token::SingleQuotedString(text) => return Ok(text),
+        Token::Word(word) => word.value,
+        Token::Number(..) => token.token.to_string(),
+        _ => return parser.expected(accepted, token),
     };
     loop {
         match parser.peek_token().token {
@@ -35,10 +32,8 @@ pub fn option_word(parser: &mut Parser, accepted: &str) -> Result<String, Parser
 }
 
 pub fn if_not_exists(parser: &mut Parser) -> Result<bool, ParserError> {
-    let given = peek_word(parser, 0, "IF") && peek_word(parser, 1, "NOT");
+    let given = words(parser, "IF NOT");
     if given {
-        parser.next_token();
-        parser.next_token();
         expect_word(parser, "EXISTS")?;
     }
     Ok(given)
@@ -49,8 +44,7 @@ pub fn name(parser: &mut Parser) -> Result<Name, ParserError> {
     let token = parser.peek_token();
     let Ident { value, .. } = parser.parse_identifier()?;
     if parser.peek_token().token == Token::Period {
-        let found = parser.peek_token();
-        return parser.expected("a plain name (there are no catalogs and databases)", found);
+        return unexpected(parser, "a plain name (there are no catalogs and databases)");
     }
     Ok(Name { text: value, span: span(token.span) })
 }

@@ -1,11 +1,11 @@
 //! `CREATE TABLE`: columns, watermark, primary key, options.
 
 use super::like::like;
-use super::pieces::{Options, comment, if_not_exists, name, names, options, string};
+use super::pieces::{comment, if_not_exists, name, names, options, string};
 use super::tree::{ColumnDef, ColumnDefKind, CreateTable, Kind};
 use crate::planner::text::diagnose::from_parser;
 use crate::planner::text::error::PlannerError;
-use crate::planner::text::token::{expect_word, peek_word, span, word};
+use crate::planner::text::token::{expect_word, peek_word, span, word, words};
 use crate::planner::text::types::{self, Fit};
 use datafusion_sql::sqlparser::parser::Parser;
 use datafusion_sql::sqlparser::tokenizer::Token;
@@ -17,17 +17,7 @@ pub fn create_table(parser: &mut Parser) -> Result<Kind, PlannerError> {
     let located = |error| from_parser(error, at);
     let unless_exists = if_not_exists(parser).map_err(located)?;
     let name = name(parser).map_err(located)?;
-    let mut table = CreateTable {
-        name,
-        unless_exists,
-        columns: vec![],
-        watermark: None,
-        primary_key: vec![],
-        partitioned_by: vec![],
-        options: Options::default(),
-        like: None,
-        query: None,
-    };
+    let mut table = CreateTable::new(name, unless_exists);
     let unsupported = |parser: &Parser, what: &str, hint: &str| {
         Err(PlannerError::new(format!("{what} is not supported"), span(parser.peek_token().span)).hint(hint))
     };
@@ -65,9 +55,7 @@ pub fn create_table(parser: &mut Parser) -> Result<Kind, PlannerError> {
 fn element(parser: &mut Parser, table: &mut CreateTable) -> Result<(), PlannerError> {
     let at = span(parser.peek_token().span);
     let located = |error| from_parser(error, at);
-    if peek_word(parser, 0, "WATERMARK") && peek_word(parser, 1, "FOR") {
-        parser.next_token();
-        parser.next_token();
+    if words(parser, "WATERMARK FOR") {
         let column = name(parser).map_err(located)?;
         expect_word(parser, "AS").map_err(located)?;
         let expr = parser.parse_expr().map_err(located)?;
@@ -76,13 +64,10 @@ fn element(parser: &mut Parser, table: &mut CreateTable) -> Result<(), PlannerEr
         }
         return Ok(());
     }
-    if peek_word(parser, 0, "CONSTRAINT") {
-        parser.next_token();
+    if word(parser, "CONSTRAINT") {
         name(parser).map_err(located)?;
     }
-    if peek_word(parser, 0, "PRIMARY") && peek_word(parser, 1, "KEY") {
-        parser.next_token();
-        parser.next_token();
+    if words(parser, "PRIMARY KEY") {
         table.primary_key = names(parser).map_err(located)?;
         return enforced(parser);
     }
@@ -133,9 +118,7 @@ fn element(parser: &mut Parser, table: &mut CreateTable) -> Result<(), PlannerEr
 }
 
 fn enforced(parser: &mut Parser) -> Result<(), PlannerError> {
-    if peek_word(parser, 0, "NOT") && peek_word(parser, 1, "ENFORCED") {
-        parser.next_token();
-        parser.next_token();
+    if words(parser, "NOT ENFORCED") {
         return Ok(());
     }
     Err(PlannerError::new("a primary key that is enforced", span(parser.peek_token().span))

@@ -11,9 +11,8 @@ use crate::planner::text::error::{PlannerError, Span};
 use crate::planner::text::limits;
 use crate::planner::text::token::{is_word, span};
 use crate::planner::text::vars::Substituted;
-use datafusion_sql::sqlparser::keywords::Keyword;
 use datafusion_sql::sqlparser::tokenizer::{
-    Location, Span as TokenSpan, Token, TokenWithSpan, Tokenizer, TokenizerError, Whitespace, Word,
+    Location, Span as TokenSpan, Token, TokenWithSpan, Tokenizer, TokenizerError, Whitespace,
 };
 
 /// The function that stands for `TABLE t PARTITION BY k` in the syntax tree.
@@ -102,8 +101,7 @@ fn pattern_clauses(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
             Token::Word(_) if open == 0 && is_word(token, "MATCH_RECOGNIZE") => {
                 if let Some(start) = out.last().filter(|last| last.token == Token::RParen).and_then(|_| opening(&out)) {
                     query = out.split_off(start);
-                    let name = Word { value: INPUT.into(), quote_style: None, keyword: Keyword::NoKeyword };
-                    out.push(TokenWithSpan { token: Token::Word(name), span: token.span });
+                    out.push(TokenWithSpan { token: Token::make_word(INPUT, None), span: token.span });
                 }
             }
             Token::Word(_) if open == 1 && is_word(token, "DEFINE") && !query.is_empty() => {
@@ -142,9 +140,8 @@ fn pattern_clauses(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
 
 /// `name AS …,`
 fn define(name: &str, what: Vec<TokenWithSpan>, span: TokenSpan, out: &mut Vec<TokenWithSpan>) {
-    let word = |value: &str, keyword| Token::Word(Word { value: value.into(), quote_style: None, keyword });
-    out.push(TokenWithSpan { token: word(name, Keyword::NoKeyword), span });
-    out.push(TokenWithSpan { token: word("AS", Keyword::AS), span });
+    out.push(TokenWithSpan { token: Token::make_word(name, None), span });
+    out.push(TokenWithSpan { token: Token::make_keyword("AS"), span });
     out.extend(what);
     out.push(TokenWithSpan { token: Token::Comma, span });
 }
@@ -213,8 +210,7 @@ fn table_arguments(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
 fn table_argument(tokens: &[TokenWithSpan], at: usize, out: &mut Vec<TokenWithSpan>) -> usize {
     let span = tokens[at].span;
     let put = |out: &mut Vec<TokenWithSpan>, token: Token| out.push(TokenWithSpan { token, span });
-    let name = Word { value: TABLE_ARGUMENT.into(), quote_style: None, keyword: Keyword::NoKeyword };
-    put(out, Token::Word(name));
+    put(out, Token::make_word(TABLE_ARGUMENT, None));
     put(out, Token::LParen);
     let mut i = at + 1;
     out.push(tokens[i].clone());

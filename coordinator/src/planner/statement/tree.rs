@@ -90,6 +90,22 @@ pub struct CreateTable {
     pub query: Option<Box<Query>>,
 }
 
+impl CreateTable {
+    /// A table without columns and clauses.
+    pub fn new(name: Name, unless_exists: bool) -> CreateTable {
+        CreateTable {
+            name,
+            unless_exists,
+            columns: vec![],
+            watermark: None,
+            primary_key: vec![],
+            partitioned_by: vec![],
+            options: Options::default(),
+            like: None,
+            query: None,
+        }
+    }
+}
 #[derive(Clone, Debug)]
 pub struct ColumnDef {
     pub name: Name,

@@ -3,7 +3,7 @@
 use super::types;
 use datafusion_sql::sqlparser::ast::{
     self, BinaryOperator, CastKind, Expr, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident,
-    ObjectName, UnaryOperator, Value, ValueWithSpan,
+    UnaryOperator, Value, ValueWithSpan,
 };
 use ef_proto::schema::DataType;
 
@@ -53,7 +53,7 @@ pub fn literal_number(expr: &Expr) -> Option<i64> {
 pub fn call(name: Ident, args: Vec<Expr>) -> Expr {
     let args = args.into_iter().map(|arg| FunctionArg::Unnamed(FunctionArgExpr::Expr(arg))).collect();
     Expr::Function(ast::Function {
-        name: ObjectName(vec![ast::ObjectNamePart::Identifier(name)]),
+        name: name.into(),
         uses_odbc_syntax: false,
         parameters: FunctionArguments::None,
         args: FunctionArguments::List(FunctionArgumentList { duplicate_treatment: None, args, clauses: vec![] }),
@@ -62,4 +62,18 @@ pub fn call(name: Ident, args: Vec<Expr>) -> Expr {
         over: None,
         within_group: vec![],
     })
+}
+
+/// The expression of an argument without a name.
+pub fn unnamed(arg: &FunctionArg) -> Option<&Expr> {
+    match arg {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr),
+        _ => None,
+    }
+}
+
+/// The arguments of a call with brackets, if all are expressions without a name.
+pub fn arguments(function: &ast::Function) -> Option<Vec<Expr>> {
+    let FunctionArguments::List(list) = &function.args else { return None };
+    list.args.iter().map(|arg| unnamed(arg).cloned()).collect()
 }

@@ -15,16 +15,22 @@ pub fn word(parser: &mut Parser, expected: &str) -> bool {
 
 /// Whether the n-th token from here is this unquoted word.
 pub fn peek_word(parser: &Parser, n: usize, expected: &str) -> bool {
-    matches!(&parser.peek_nth_token_ref(n).token,
-        Token::Word(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case(expected))
+    is_word(parser.peek_nth_token_ref(n), expected)
 }
 
 pub fn expect_word(parser: &mut Parser, expected: &str) -> Result<(), ParserError> {
-    if word(parser, expected) {
-        return Ok(());
-    }
-    let found = parser.peek_token();
-    parser.expected(expected, found)
+    if word(parser, expected) { Ok(()) } else { unexpected(parser, expected) }
+}
+
+/// Takes the words of `phrase`, which has a blank between them, if all of them come next.
+pub fn words(parser: &mut Parser, phrase: &str) -> bool {
+    let is_next = phrase.split(' ').enumerate().all(|(n, word)| peek_word(parser, n, word));
+    is_next && phrase.split(' ').all(|expected| word(parser, expected))
+}
+
+/// The error that the next token is not what is `accepted`.
+pub fn unexpected<T>(parser: &Parser, accepted: &str) -> Result<T, ParserError> {
+    parser.expected(accepted, parser.peek_token())
 }
 
 pub fn span(token: TokenSpan) -> Span {

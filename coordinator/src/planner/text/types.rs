@@ -3,10 +3,11 @@
 
 use super::error::Span;
 use super::token::{expect_word, peek_word, word};
+use crate::planner::text::token::unexpected;
 use arrow_schema::{DataType as Arrow, Field as ArrowField, FieldRef};
 use datafusion_common::{DataFusionError, Result};
 use datafusion_expr::planner::TypePlanner;
-use datafusion_sql::sqlparser::ast::{DataType as SqlType, Ident, ObjectName, ObjectNamePart};
+use datafusion_sql::sqlparser::ast::{DataType as SqlType, Ident};
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::Token;
 use ef_proto::schema::{DataType, Field, Unit};
@@ -17,29 +18,18 @@ const CARRIER: &str = "__ef_type";
 /// Wraps a type for the parser's syntax tree.
 pub fn to_sql(ty: &DataType) -> SqlType {
     let text = serde_json::to_string(ty).expect("a type always has a text");
-    SqlType::Custom(ObjectName(vec![ObjectNamePart::Identifier(Ident::new(CARRIER))]), vec![text])
+    SqlType::Custom(Ident::new(CARRIER).into(), vec![text])
 }
 
-/// Wraps the type of a written cast, with its place.
-pub fn written(ty: &DataType, at: Span) -> SqlType {
-    match to_sql(ty) {
-        SqlType::Custom(name, mut args) => {
-            args.extend([at.line, at.column, at.end_line, at.end_column].map(|n| n.to_string()));
-            SqlType::Custom(name, args)
-        }
-        other => other,
+/// Wraps the type of a written cast, with its place. `digits`: a number of fractional digits that [`DataType`] cannot
+/// express: TIMESTAMP(0), TIME(3).
+pub fn written(ty: &DataType, digits: Option<u8>, at: Span) -> SqlType {
+    let mut written = to_sql(ty);
+    if let SqlType::Custom(_, args) = &mut written {
+        args.extend([at.line, at.column, at.end_line, at.end_column].map(|n| n.to_string()));
+        args.extend(digits.map(|digits| format!("{DIGITS}{digits}")));
     }
-}
-
-/// The same, with a number of fractional digits that [`DataType`] cannot express: TIMESTAMP(0), TIME(3).
-pub fn written_with(ty: &DataType, digits: u8, at: Span) -> SqlType {
-    match written(ty, at) {
-        SqlType::Custom(name, mut args) => {
-            args.push(format!("{DIGITS}{digits}"));
-            SqlType::Custom(name, args)
-        }
-        other => other,
-    }
+    written
 }
 
 const DIGITS: &str = "digits ";
@@ -265,11 +255,7 @@ fn close(parser: &mut Parser) -> Result<(), ParserError> {
 }
 
 fn expect(parser: &mut Parser, token: &Token, accepted: &str) -> Result<(), ParserError> {
-    if parser.consume_token(token) {
-        return Ok(());
-    }
-    let found = parser.peek_token();
-    parser.expected(accepted, found)
+    if parser.consume_token(token) { Ok(()) } else { unexpected(parser, accepted) }
 }
 
 /// `[WITHOUT | WITH LOCAL] TIME ZONE`: true for local.
@@ -278,8 +264,7 @@ fn zone(parser: &mut Parser) -> Result<bool, ParserError> {
         false
     } else if word(parser, "WITH") {
         if !word(parser, "LOCAL") {
-            let found = parser.peek_token();
-            return parser.expected("WITH LOCAL TIME ZONE (the type TIMESTAMP WITH TIME ZONE does not exist)", found);
+            return unexpected(parser, "WITH LOCAL TIME ZONE (the type TIMESTAMP WITH TIME ZONE does not exist)");
         }
         true
     } else {

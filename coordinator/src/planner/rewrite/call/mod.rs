@@ -8,7 +8,9 @@ use crate::planner::functions::LIBRARY;
 use crate::planner::functions::names::{known_names, theirs_by_flink_name};
 use crate::planner::logical::opaque::{self, Form as Opaque};
 use crate::planner::logical::udf::{self, Functions};
-use crate::planner::text::build::{binary, call, cast, is_literal, literal_number, nested, number, string, unit};
+use crate::planner::text::build::{
+    arguments, binary, call, cast, is_literal, literal_number, nested, number, string, unit,
+};
 use crate::planner::text::edition::{Edition, since};
 use crate::planner::text::error::{PlannerError, near};
 use crate::planner::text::token::{span, unsupported};
@@ -16,8 +18,8 @@ use crate::planner::text::{interval, limits, types};
 use datafusion_sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion_sql::sqlparser::ast::{
     BinaryOperator, CaseWhen, CastKind, CeilFloorKind, DateTimeField, DuplicateTreatment, Expr, Function, FunctionArg,
-    FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, ObjectName, ObjectNamePart, OrderByExpr, Spanned,
-    UnaryOperator, Value, ValueWithSpan, WindowFrame, WindowFrameBound, WindowFrameUnits, WindowType,
+    FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, OrderByExpr, Spanned, UnaryOperator, Value,
+    ValueWithSpan, WindowFrame, WindowFrameBound, WindowFrameUnits, WindowType,
 };
 use datafusion_sql::sqlparser::tokenizer::Span as TokenSpan;
 use ef_proto::function::Builtin;
@@ -90,15 +92,12 @@ pub fn after(expr: &mut Expr, own: &Functions) -> Result<(), PlannerError> {
             let args = [Some(&*arg), Some(&*overlay_what), Some(&*overlay_from), overlay_for.as_ref()];
             core(Builtin::Overlay, args.into_iter().flatten().map(|arg| arg.as_ref().clone()).collect())
         }
-        Expr::BinaryOp { left, op: BinaryOperator::Overlaps, right } => {
-            let (Expr::Tuple(one), Expr::Tuple(other)) = (left.as_ref(), right.as_ref()) else {
-                return Err(PlannerError::new("OVERLAPS without two periods", span(at)).hint(PERIODS));
-            };
-            let ([_, _], [_, _]) = (one.as_slice(), other.as_slice()) else {
-                return Err(PlannerError::new("OVERLAPS without two periods", span(at)).hint(PERIODS));
-            };
-            opaque::call(&Opaque::Overlaps, one.iter().chain(other).cloned().collect(), span(at))
-        }
+        Expr::BinaryOp { left, op: BinaryOperator::Overlaps, right } => match (left.as_ref(), right.as_ref()) {
+            (Expr::Tuple(one), Expr::Tuple(other)) if one.len() == 2 && other.len() == 2 => {
+                opaque::call(&Opaque::Overlaps, one.iter().chain(other).cloned().collect(), span(at))
+            }
+            _ => return Err(PlannerError::new("OVERLAPS without two periods", span(at)).hint(PERIODS)),
+        },
         // Rows are equal if their values are: also as the keys of a join, where DataFusion finds NULL equal to NULL in a row.
         Expr::BinaryOp { left, op: BinaryOperator::Eq, right }
             if let (Expr::Tuple(one), Expr::Tuple(other)) = (left.as_ref(), right.as_ref())
@@ -234,7 +233,7 @@ fn list_agg(function: &Function, args: &[Expr], at: TokenSpan) -> Result<Expr, P
         None => there,
     };
     let mut array = function.clone();
-    array.name = ObjectName(vec![ObjectNamePart::Identifier(Ident::with_span(at, "array_agg"))]);
+    array.name = Ident::with_span(at, "array_agg").into();
     array.filter = Some(Box::new(wanted));
     if let FunctionArguments::List(list) = &mut array.args {
         list.args.truncate(1);
@@ -260,7 +259,7 @@ fn ranked(function: &Function, name: &str, at: TokenSpan) -> Result<Expr, Planne
         over.order_by.iter_mut().for_each(nulls_are_least);
         over.window_frame = frame;
         let mut counted = function.clone();
-        counted.name = ObjectName(vec![ObjectNamePart::Identifier(Ident::with_span(at, "count"))]);
+        counted.name = Ident::with_span(at, "count").into();
         counted.over = Some(WindowType::WindowSpec(over));
         counted.args = FunctionArguments::List(FunctionArgumentList {
             duplicate_treatment: distinct.then_some(DuplicateTreatment::Distinct),
@@ -297,32 +296,19 @@ fn digest(at: TokenSpan, hash: &str, text: &Expr) -> Expr {
 fn function_call(function: &mut Function, at: TokenSpan, own: &Functions) -> Result<Option<Expr>, PlannerError> {
     let written = function.name.to_string();
     let name = written.to_uppercase();
-    let args: Option<Vec<Expr>> = match &function.args {
-        FunctionArguments::None => Some(vec![]),
-        FunctionArguments::Subquery(_) => None,
-        FunctionArguments::List(list) => list
-            .args
-            .iter()
-            .map(|arg| match arg {
-                FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr.clone()),
-                _ => None,
-            })
-            .collect(),
-    };
+    let args = if function.args == FunctionArguments::None { Some(vec![]) } else { arguments(function) };
     let named = |name: &str| Ident::with_span(at, name);
     let core = |builtin: Builtin, args: Vec<Expr>| Some(call(named(builtin.name()), args));
     let wrong = |usage: &str| {
         Err(PlannerError::new(format!("wrong arguments of {name}"), span(at)).hint(format!("accepted: {usage}")))
     };
-    let rename = |function: &mut Function, to: &str| {
-        function.name = ObjectName(vec![ObjectNamePart::Identifier(named(to))]);
-    };
+    let rename = |function: &mut Function, to: &str| function.name = named(to).into();
     let lower = name.to_lowercase();
     if let Some(found) = own.get(&lower) {
         if found.form == Form::Table {
             return Err(udf::misplaced(found, span(at)));
         }
-        function.name = ObjectName(vec![ObjectNamePart::Identifier(Ident::with_quote('`', udf::called(&lower)))]);
+        function.name = Ident::with_quote('`', udf::called(&lower)).into();
         return Ok(None);
     }
     if written.starts_with(&udf::called("")) || written.starts_with(&format!("`{}", udf::called(""))) {
@@ -490,7 +476,7 @@ pub const ADD_TIME: &str = "TIMESTAMPADD";
 /// The aggregate `name` of the value, with the FILTER, DISTINCT and OVER of `function`.
 fn renamed(function: &Function, name: &str, value: Expr, at: TokenSpan, own: &Functions) -> Result<Expr, PlannerError> {
     let mut aggregate = function.clone();
-    aggregate.name = ObjectName(vec![ObjectNamePart::Identifier(Ident::with_span(at, name))]);
+    aggregate.name = Ident::with_span(at, name).into();
     if let FunctionArguments::List(list) = &mut aggregate.args {
         list.args = vec![FunctionArg::Unnamed(FunctionArgExpr::Expr(value))];
     }
