@@ -139,6 +139,29 @@ impl Expr {
         Expr { kind: ExprKind::Binary { op, left: Box::new(left), right: Box::new(right) }, ty }
     }
 
+    pub fn unary(op: UnaryOp, input: Expr, ty: DataType) -> Expr {
+        Expr { kind: ExprKind::Unary { op, input: Box::new(input) }, ty }
+    }
+
+    pub fn case(branches: Vec<(Expr, Expr)>, otherwise: Option<Expr>, ty: DataType) -> Expr {
+        Expr { kind: ExprKind::Case { branches, otherwise: otherwise.map(Box::new) }, ty }
+    }
+
+    pub fn call(function: &str, args: Vec<Expr>, ty: DataType) -> Expr {
+        Expr { kind: ExprKind::Call { function: function.into(), args }, ty }
+    }
+
+    pub fn and(self, other: Expr) -> Expr {
+        Expr::binary(BinaryOp::And, self, other, DataType::Boolean)
+    }
+
+    /// The columns that the expression reads, each as often as it is read.
+    pub fn columns(&self) -> Vec<usize> {
+        let mut columns = Vec::new();
+        self.visit_columns(&mut |column| columns.push(column));
+        columns
+    }
+
     pub fn cast(self, ty: DataType) -> Expr {
         if self.ty == ty { self } else { Expr { kind: ExprKind::Cast { input: Box::new(self), safe: false }, ty } }
     }
@@ -243,6 +266,13 @@ impl Expr {
     }
 }
 
+impl Schema {
+    /// The expression that reads the column at `index`.
+    pub fn column(&self, index: usize) -> Expr {
+        Expr::column(index, self.fields[index].ty.clone())
+    }
+}
+
 impl BinaryOp {
     pub const fn symbol(self) -> &'static str {
         match self {
@@ -278,9 +308,6 @@ impl BinaryOp {
 /// SQL-like text with `$i` for columns; for explain and error messages.
 impl fmt::Display for Expr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = |f: &mut fmt::Formatter<'_>, items: &[Expr]| {
-            items.iter().enumerate().try_for_each(|(i, e)| write!(f, "{}{e}", if i == 0 { "" } else { ", " }))
-        };
         match &self.kind {
             ExprKind::Column(index) => write!(f, "${index}"),
             ExprKind::Literal(Scalar::Decimal(value)) => match self.ty {
@@ -313,9 +340,7 @@ impl fmt::Display for Expr {
                 f.write_str(" END")
             }
             ExprKind::InList { input, list: items, negated } => {
-                write!(f, "{input} {}IN (", if *negated { "NOT " } else { "" })?;
-                list(f, items)?;
-                f.write_str(")")
+                write!(f, "{input} {}IN ({})", if *negated { "NOT " } else { "" }, list(items))
             }
             ExprKind::Like { input, pattern, negated, case_insensitive, .. } => write!(
                 f,
@@ -328,9 +353,7 @@ impl fmt::Display for Expr {
                 _ => write!(f, "{input}.{index}"),
             },
             ExprKind::Call { function, args } => {
-                write!(f, "{}(", crate::function::module::shown(function))?;
-                list(f, args)?;
-                f.write_str(")")
+                write!(f, "{}({})", crate::function::module::shown(function), list(args))
             }
         }
     }
@@ -358,11 +381,7 @@ impl fmt::Display for Scalar {
                     (months, nanos) => write!(f, "({} + {})", year_month(months), day_time(nanos)),
                 }
             }
-            Scalar::List(items) => {
-                f.write_str("[")?;
-                items.iter().enumerate().try_for_each(|(i, v)| write!(f, "{}{v}", if i == 0 { "" } else { ", " }))?;
-                f.write_str("]")
-            }
+            Scalar::List(items) => write!(f, "[{}]", list(items)),
         }
     }
 }
@@ -392,6 +411,10 @@ fn fraction(value: i128, scale: usize) -> String {
     let digits = format!("{:0>width$}", value.unsigned_abs(), width = scale + 1);
     let (whole, rest) = digits.split_at(digits.len() - scale);
     if rest.is_empty() { format!("{sign}{whole}") } else { format!("{sign}{whole}.{rest}") }
+}
+
+fn list(items: &[impl ToString]) -> String {
+    items.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

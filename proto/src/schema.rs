@@ -382,12 +382,8 @@ impl fmt::Display for DataType {
             DataType::TimestampLtz(unit) => write!(f, "TIMESTAMP_LTZ({})", precision(unit)),
             DataType::Interval => f.write_str("INTERVAL"),
             DataType::Row(fields) => {
-                f.write_str("ROW<")?;
-                for (i, field) in fields.iter().enumerate() {
-                    let comma = if i == 0 { "" } else { ", " };
-                    write!(f, "{comma}{} {}", field.name, field.ty)?;
-                }
-                f.write_str(">")
+                let fields: Vec<String> = fields.iter().map(|field| format!("{} {}", field.name, field.ty)).collect();
+                write!(f, "ROW<{}>", fields.join(", "))
             }
             DataType::Array(item) => write!(f, "ARRAY<{item}>"),
             DataType::Map(key, value) => write!(f, "MAP<{key}, {value}>"),

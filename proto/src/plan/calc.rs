@@ -23,9 +23,7 @@ impl Calc {
     /// Over a changelog: a column is made of `_op`, and the rows behind it are plain.
     pub(super) fn tells_kinds(&self, input: &Schema) -> bool {
         let Some(op) = input.len().checked_sub(1) else { return false };
-        let mut tells = false;
-        self.project.iter().for_each(|expr| expr.visit_columns(&mut |column| tells |= column == op));
-        tells && !passes(&self.project, op)
+        self.project.iter().any(|expr| expr.columns().contains(&op)) && !passes(&self.project, op)
     }
 }
 

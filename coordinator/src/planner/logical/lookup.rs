@@ -6,9 +6,8 @@
 //! as any other join, and lowering recognises it by that source.
 
 use super::as_of;
-use super::catalog::Table;
+use super::catalog::{Table, scanned};
 use super::time::{Attribute, attribute};
-use crate::planner::logical::catalog::scanned;
 use crate::planner::text::build;
 use crate::planner::text::diagnose::from_datafusion;
 use crate::planner::text::error::{PlannerError, Span};

@@ -4,7 +4,7 @@
 //! expression. Then [`resolve`] replaces the join over that scan by one node, which pairs each row of the left side with
 //! each item of its array.
 
-use crate::planner::logical::nodes::below;
+use super::nodes::below;
 use crate::planner::text::diagnose::from_datafusion;
 use crate::planner::text::error::{PlannerError, Span};
 use crate::planner::text::types::closed;

@@ -25,7 +25,6 @@ pub mod version;
 use crate::planner::logical::catalog::Catalog;
 use crate::planner::logical::opaque::{self, Form};
 use crate::planner::logical::udf;
-use crate::planner::rewrite::rewriter::visit;
 use crate::planner::statement::table_functions::TABLE_FUNCTIONS;
 use crate::planner::statement::ttl::STATE_TTL;
 use crate::planner::text::build::{call, unnamed};
@@ -40,7 +39,7 @@ use datafusion_sql::sqlparser::ast::{
 use ef_proto::function::module;
 use ef_proto::secret::names_site;
 use places::Places;
-use rewriter::Rewriter;
+use rewriter::{Rewriter, visit};
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 pub use table_call::{Argument, ArgumentValue, TableCall};

@@ -4,10 +4,9 @@
 
 use super::call::nulls_are_least;
 use super::pattern::{ITEM, Item, Recognize, Tie, Variable};
-use super::rewriter::Rewriter;
+use super::rewriter::{Rewriter, visit};
 use crate::planner::functions::LIBRARY;
 use crate::planner::logical::pattern::Read;
-use crate::planner::rewrite::rewriter::visit;
 use crate::planner::statement::tokens::{INPUT, WITHIN};
 use crate::planner::text::build::{arguments, call};
 use crate::planner::text::error::{PlannerError, near};

@@ -1,8 +1,7 @@
 //! `EXCEPT ALL` and `INTERSECT ALL`, which DataFusion takes for joins: they count, so each becomes a table call with two queries.
 
-use super::rewriter::Rewriter;
+use super::rewriter::{Rewriter, visit};
 use super::table_call::TableCall;
-use crate::planner::rewrite::rewriter::visit;
 use crate::planner::statement::dialect::Flink;
 use crate::planner::text::error::PlannerError;
 use crate::planner::text::token::span;

@@ -1,8 +1,7 @@
 //! Table functions in FROM: `f(TABLE t, …)` with positional or named arguments becomes a [`TableCall`].
 
-use super::rewriter::Rewriter;
+use super::rewriter::{Rewriter, visit};
 use super::table_call::{Argument, ArgumentValue, TableCall, named};
-use crate::planner::rewrite::rewriter::visit;
 use crate::planner::statement::table_functions::{ParameterKind, TABLE_FUNCTIONS, TableFunction};
 use crate::planner::statement::tokens::TABLE_ARGUMENT;
 use crate::planner::text::build::arguments;

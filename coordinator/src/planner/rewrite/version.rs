@@ -1,7 +1,7 @@
 //! `FOR SYSTEM_TIME AS OF`: checks its position, and adds its time to the condition of the join.
 
+use super::using::nested;
 use crate::planner::logical::lookup;
-use crate::planner::rewrite::using::nested;
 use crate::planner::text::error::PlannerError;
 use crate::planner::text::token::{span, unsupported};
 use datafusion_sql::sqlparser::ast::{

@@ -2,8 +2,7 @@
 //! [`FlinkTypes`].
 
 use super::error::Span;
-use super::token::{expect_word, peek_word, word};
-use crate::planner::text::token::unexpected;
+use super::token::{expect_word, peek_word, unexpected, word};
 use arrow_schema::{DataType as Arrow, Field as ArrowField, FieldRef};
 use datafusion_common::{DataFusionError, Result};
 use datafusion_expr::planner::TypePlanner;

@@ -16,9 +16,7 @@ pub fn column_of(expr: &Expr) -> Option<usize> {
 
 /// Whether the expression uses only columns below `limit`.
 pub fn below(expr: &Expr, limit: usize) -> bool {
-    let mut all = true;
-    expr.visit_columns(&mut |column| all &= column < limit);
-    all
+    expr.columns().iter().all(|column| *column < limit)
 }
 
 /// Selects the existing rows of a source whose last column marks deleted ones.
@@ -31,4 +29,9 @@ pub fn is_there(schema: &Schema) -> Expr {
 /// The kind of an inserted row in a changelog.
 pub fn insertion() -> Expr {
     Expr { kind: ExprKind::Literal(Scalar::Int(0)), ty: DataType::Int8 }
+}
+
+/// A constant of type STRING.
+pub fn text(text: &str) -> Expr {
+    Expr::literal(Scalar::String(text.into()), DataType::String)
 }

@@ -100,8 +100,7 @@ impl Graph {
                 continue;
             }
             let Node { schema, changelog, .. } = self.nodes[port.node.0].clone();
-            let project = schema.fields.iter().enumerate().map(|(i, field)| Expr::column(i, field.ty.clone()));
-            let kind = OperatorKind::Calc(Calc { filter: None, project: project.collect() });
+            let kind = OperatorKind::Calc(Calc { filter: None, project: identity(&schema) });
             let id = self.push(kind, vec![vec![port]], Schema::default(), changelog);
             self.nodes[id.0].schema = schema;
             out.push(Port { node: id, output: Output::Main });

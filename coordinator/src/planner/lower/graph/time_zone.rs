@@ -4,6 +4,7 @@
 //! Operations between instants need no zone: comparisons, intervals of at most days, TIMESTAMPDIFF, formats.
 
 use super::Graph;
+use super::columns::text;
 use crate::planner::text::error::{PlannerError, Span};
 use ef_proto::expr::{Expr, ExprKind, Scalar};
 use ef_proto::function::Builtin;
@@ -23,9 +24,10 @@ fn in_zone(expr: &mut Expr, zone: &str) -> Result<(), String> {
     for child in expr.children_mut() {
         in_zone(child, zone)?;
     }
-    let text = |text: &str| Expr::literal(Scalar::String(text.into()), DataType::String);
     let to_wall = |instant: Expr| match instant.ty {
-        DataType::TimestampLtz(unit) => call(Builtin::ToWall, vec![instant, text(zone)], DataType::Timestamp(unit)),
+        DataType::TimestampLtz(unit) => {
+            Expr::call(Builtin::ToWall.name(), vec![instant, text(zone)], DataType::Timestamp(unit))
+        }
         _ => instant,
     };
     let ty = expr.ty.clone();
@@ -41,12 +43,12 @@ fn in_zone(expr: &mut Expr, zone: &str) -> Result<(), String> {
                 (DataType::TimestampLtz(_), _) => *expr = cast(to_wall(taken(input)), &ty),
                 (DataType::Timestamp(_) | DataType::Date, DataType::TimestampLtz(unit)) => {
                     let wall = cast(taken(input), &DataType::Timestamp(*unit));
-                    *expr = call(Builtin::ToInstant, vec![wall, text(zone)], ty);
+                    *expr = Expr::call(Builtin::ToInstant.name(), vec![wall, text(zone)], ty);
                 }
                 (DataType::String, DataType::TimestampLtz(unit)) => {
                     let read = taken(input);
                     let wall = cast(read.clone(), &DataType::Timestamp(*unit));
-                    *expr = call(Builtin::ToInstant, vec![wall, text(zone), read], ty);
+                    *expr = Expr::call(Builtin::ToInstant.name(), vec![wall, text(zone), read], ty);
                 }
                 (from, to) if holds_instants(from) != holds_instants(to) => {
                     return Err(format!("CAST of {from} to {to} is not supported with time zone {zone}"));
@@ -65,7 +67,7 @@ fn in_zone(expr: &mut Expr, zone: &str) -> Result<(), String> {
                 let seconds = taken(&mut args[0]);
                 let precision = Expr::literal(Scalar::Int(0), DataType::Int32);
                 let instant = DataType::TimestampLtz(Unit::Milli);
-                args[0] = to_wall(call(Builtin::ToTimestampLtz, vec![seconds, precision], instant));
+                args[0] = to_wall(Expr::call(Builtin::ToTimestampLtz.name(), vec![seconds, precision], instant));
                 if args.len() == 1 {
                     args.push(text("yyyy-MM-dd HH:mm:ss"));
                 }
@@ -80,17 +82,13 @@ fn in_zone(expr: &mut Expr, zone: &str) -> Result<(), String> {
             (Some(Builtin::UnixTimestamp), Some(DataType::Timestamp(unit))) => {
                 let instant = DataType::TimestampLtz(*unit);
                 let wall = taken(&mut args[0]);
-                args[0] = call(Builtin::ToInstant, vec![wall, text(zone)], instant);
+                args[0] = Expr::call(Builtin::ToInstant.name(), vec![wall, text(zone)], instant);
             }
             _ => {}
         },
         _ => {}
     }
     Ok(())
-}
-
-fn call(function: Builtin, args: Vec<Expr>, ty: DataType) -> Expr {
-    Expr { kind: ExprKind::Call { function: function.name().into(), args }, ty }
 }
 
 /// The expression, for one that takes its place.

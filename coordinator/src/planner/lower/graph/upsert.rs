@@ -6,10 +6,11 @@
 //! delete each other in an undefined order. The same holds for a changelog that is read, and the PRIMARY KEY of its
 //! table.
 
+use super::columns::column_of;
 use super::{Graph, NodeId, Port};
 use ef_proto::expr::{Expr, ExprKind};
 use ef_proto::plan::{Calc, OperatorKind, Order, Output, Source, Time, TopN};
-use ef_proto::schema::{Field, Schema};
+use ef_proto::schema::Field;
 use std::collections::BTreeSet;
 
 /// The rows of a port, traced back to the operator that partitions them by key.
@@ -100,14 +101,8 @@ fn trace(graph: &Graph, port: Port, read: &dyn Fn(NodeId, &Source) -> Option<Key
 
 /// The latest row of each primary key that was not retracted. A row that moves in a Top-N may be inserted at its new
 /// position before or after it is deleted at the old one.
-pub fn last_of_each(
-    graph: &mut Graph,
-    ports: Vec<Port>,
-    schema: &Schema,
-    primary_key: &[usize],
-    ttl_ms: Option<u64>,
-) -> Port {
-    let kind = OperatorKind::TopN(TopN {
+pub fn last_of_each(primary_key: &[usize], ttl_ms: Option<u64>) -> TopN {
+    TopN {
         keys: primary_key.to_vec(),
         // All rows of a key are equal in it: they count as they come.
         order: vec![Order { column: primary_key[0], descending: false, nulls_first: true }],
@@ -116,8 +111,7 @@ pub fn last_of_each(
         ttl_ms,
         time: Some(Time::Processing),
         ..TopN::default()
-    });
-    graph.add(kind, vec![ports], schema.clone(), true)
+    }
 }
 
 /// The output of an aggregate begins with its keys.
@@ -138,14 +132,9 @@ fn keyed(node: NodeId, fields: &[Field], keys: &[usize]) -> Keyed {
 /// A key that the query does not read is none of the columns.
 fn of_table(node: NodeId, source: &Source, names: Vec<String>) -> Keyed {
     let key = |at: usize| names.iter().position(|name| *name == source.physical.fields[at].name);
-    let column = |expr: &Expr| {
-        let is = match expr.kind {
-            ExprKind::Column(at) => key(at),
-            _ => None,
-        };
-        let mut of = BTreeSet::new();
-        expr.visit_columns(&mut |at| of.extend(key(at)));
-        Column { is, of }
+    let column = |expr: &Expr| Column {
+        is: column_of(expr).and_then(key),
+        of: expr.columns().into_iter().filter_map(key).collect(),
     };
     let columns = source.project.iter().map(column).collect();
     Keyed { path: vec![node], names, has_place: false, columns }

@@ -114,9 +114,7 @@ impl Lowering<'_> {
             && rel.filter.iter().all(untouched);
         let takes_over = rel.assign.clone().filter(|assign| over_input && fits_session(assign, &plain.keys));
         let mut inputs: Vec<(Expr, Field)> = plain.keys.clone();
-        let column = |rel: &Rel, index: usize| {
-            (Expr::column(index, rel.base.fields[index].ty.clone()), rel.base.fields[index].clone())
-        };
+        let column = |rel: &Rel, index: usize| (rel.base.column(index), rel.base.fields[index].clone());
         // Keys, then what the window needs, then arguments: positions among the expressions to make.
         let first_window = inputs.len();
         let mut calls = calls;
@@ -189,7 +187,7 @@ impl Lowering<'_> {
             });
         }
         columns.extend((0..calls.len()).map(|i| plain.keys.len() + i));
-        out.columns = columns.into_iter().map(|i| Expr::column(i, out.base.fields[i].ty.clone())).collect();
+        out.columns = columns.into_iter().map(|i| out.base.column(i)).collect();
         out.names = keys.into_iter().map(|(_, name)| name).chain(calls.into_iter().map(|call| call.out)).collect();
         Ok(out)
     }
@@ -223,7 +221,7 @@ impl Lowering<'_> {
         let port = self.graph.add(kind, vec![made.ports], schema.clone(), true);
         let mut out = Rel::of(vec![port], schema, true);
         let columns = plain.position.iter().copied().chain((0..calls.len()).map(|i| plain.keys.len() + i));
-        out.columns = columns.map(|i| Expr::column(i, out.base.fields[i].ty.clone())).collect();
+        out.columns = columns.map(|i| out.base.column(i)).collect();
         out.names = keys.into_iter().map(|(_, name)| name).chain(calls.into_iter().map(|call| call.out)).collect();
         Ok(out)
     }
@@ -245,7 +243,7 @@ impl Rel {
             slots.extend(call.filter.as_mut());
         }
         let mut columns: Vec<Expr> = slots.iter().map(|slot| (**slot).clone()).collect();
-        columns.extend(keep.map(|index| Expr::column(index, self.base.fields[index].ty.clone())));
+        columns.extend(keep.map(|index| self.base.column(index)));
         self.names = columns
             .iter()
             .enumerate()
@@ -425,8 +423,7 @@ fn own_call(
     let args = params.args.iter().zip(&own.arguments).map(|(arg, ty)| Ok(to_type(expr::lower(arg, schema)?, ty)));
     let args = args.collect::<Result<Vec<_>, PlannerError>>()?;
     let fields = args.iter().enumerate().map(|(i, arg)| Field::new(format!("f{i}"), arg.ty.clone(), true)).collect();
-    let function = Builtin::MakeRow.name().to_string();
-    let row = Expr { ty: DataType::Row(fields), kind: ExprKind::Call { function, args } };
+    let row = Expr::call(Builtin::MakeRow.name(), args, DataType::Row(fields));
     let arg = if params.args.is_empty() { None } else { Some(rel.over_base(row)) };
     let filter = params.filter.as_deref().map(|filter| condition(filter, rel, schema)).transpose()?;
     let texts: Vec<String> = params.args.iter().map(|arg| arg.schema_name().to_string()).collect();

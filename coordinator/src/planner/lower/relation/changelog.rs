@@ -3,15 +3,11 @@
 use super::rel::Rel;
 use super::{Lowering, fields, takes_no_changelog};
 use crate::planner::logical::changelog::{ChangelogNode, Direction};
-use crate::planner::lower::graph::columns::{identity, insertion};
+use crate::planner::lower::graph::columns::{identity, insertion, text};
 use crate::planner::text::error::PlannerError;
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar, UnaryOp};
 use ef_proto::plan::{Calc, OperatorKind};
 use ef_proto::schema::{DataType, Field, RowKind, Schema};
-
-fn text(text: &str) -> Expr {
-    Expr::literal(Scalar::String(text.into()), DataType::String)
-}
 
 fn code(kind: RowKind) -> Expr {
     Expr::literal(Scalar::Int(kind as i64), DataType::Int8)
@@ -40,7 +36,7 @@ impl Lowering<'_> {
                     let branches = node.words.iter().map(|(of, word)| (equal(&kind, code(*of)), text(word))).collect();
                     let known = node.words.iter().map(|(of, _)| equal(&kind, code(*of)));
                     let any = known.reduce(|a, b| Expr::binary(BinaryOp::Or, a, b, DataType::Boolean));
-                    let word = Expr { kind: ExprKind::Case { branches, otherwise: None }, ty: DataType::String };
+                    let word = Expr::case(branches, None, DataType::String);
                     (word, any.filter(|_| node.words.len() < RowKind::ALL.len()))
                 } else {
                     let word = node.words.iter().find(|(of, _)| *of == RowKind::Insert).map(|(_, word)| text(word));
@@ -74,11 +70,9 @@ impl Lowering<'_> {
 /// `_op` by its word. Another one fails the job by a cast that no text passes, which the message shows.
 fn kind_of(word: &Expr, words: &[(RowKind, String)]) -> Expr {
     let branches = words.iter().map(|(kind, known)| (equal(word, text(known)), code(*kind))).collect();
-    let is_null = ExprKind::Unary { op: UnaryOp::IsNull, input: Box::new(word.clone()) };
-    let is_null = Expr { kind: is_null, ty: DataType::Boolean };
-    let shown = ExprKind::Case { branches: vec![(is_null, text("NULL"))], otherwise: Some(Box::new(word.clone())) };
-    let shown = Expr { kind: shown, ty: DataType::String };
+    let is_null = Expr::unary(UnaryOp::IsNull, word.clone(), DataType::Boolean);
+    let shown = Expr::case(vec![(is_null, text("NULL"))], Some(word.clone()), DataType::String);
     let unknown = Expr::binary(BinaryOp::Concat, text("unknown operation "), shown, DataType::String);
     let fails = Expr { kind: ExprKind::Cast { input: Box::new(unknown), safe: false }, ty: insertion().ty };
-    Expr { kind: ExprKind::Case { branches, otherwise: Some(Box::new(fails)) }, ty: insertion().ty }
+    Expr::case(branches, Some(fails), insertion().ty)
 }

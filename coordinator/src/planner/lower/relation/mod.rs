@@ -38,7 +38,7 @@ use ef_proto::place::Constraint;
 use ef_proto::plan::{OperatorKind, Predict};
 use ef_proto::schema::{DataType, Field};
 use numbering::Numbering;
-use rel::Rel;
+use rel::{Columns, Rel};
 use roles::Role;
 use side::SideOutputs;
 use source::Sources;
@@ -83,6 +83,12 @@ impl Lowering<'_> {
         let mut rel = self.plan(plan)?;
         rel.plain(&mut self.graph)?;
         Ok(rel)
+    }
+
+    /// As [`Lowering::rows`], for `what`, which takes no updates.
+    pub fn final_rows(&mut self, plan: &LogicalPlan, what: &str, span: Span) -> Result<Rel, PlannerError> {
+        let rel = self.rows(plan)?;
+        if rel.changelog { Err(takes_no_changelog(what, span)) } else { Ok(rel) }
     }
 
     pub fn node(&mut self, plan: &LogicalPlan) -> Result<Rel, PlannerError> {
@@ -164,14 +170,8 @@ impl Lowering<'_> {
         let mut rels = Vec::with_capacity(union.inputs.len());
         for input in &union.inputs {
             let mut rel = self.plan(input)?;
-            let typed = rel
-                .names
-                .iter()
-                .zip(&rel.columns)
-                .zip(&names)
-                .enumerate()
-                .map(|(i, ((_, column), name))| expr::to_type(Expr::column(i, column.ty.clone()), &name.ty));
-            let typed = typed.collect();
+            let columns = Columns::of(&rel).exprs.into_iter();
+            let typed = columns.zip(&names).map(|(column, name)| expr::to_type(column, &name.ty)).collect();
             rel.project(typed, names.clone(), &mut self.graph)?;
             rel.make(&mut self.graph)?;
             // Carried columns have different positions in rows of different origin.
@@ -211,15 +211,11 @@ impl Lowering<'_> {
     }
 
     pub fn predict(&mut self, node: &PredictNode) -> Result<Rel, PlannerError> {
-        let mut rel = self.rows(&node.input)?;
-        if rel.changelog {
-            return Err(takes_no_changelog("ML_PREDICT", node.span));
-        }
+        let mut rel = self.final_rows(&node.input, "ML_PREDICT", node.span)?;
         let args = node.arg_indices().map_err(datafusion)?;
         // Arguments are cast to the declared types in additional columns after the input.
         let visible = rel.columns.len();
-        let (mut exprs, mut names) = (Vec::new(), rel.names.clone());
-        exprs.extend((0..visible).map(|i| Expr::column(i, rel.columns[i].ty.clone())));
+        let Columns { mut exprs, mut names } = Columns::of(&rel);
         let mut at = Vec::with_capacity(args.len());
         for (arg, declared) in args.into_iter().zip(&node.model.inputs.fields) {
             if rel.columns[arg].ty == declared.ty {
@@ -240,7 +236,7 @@ impl Lowering<'_> {
         out.roles[..rel.roles.len()].copy_from_slice(&rel.roles);
         out.windowing = rel.windowing;
         let outputs = rel.base.len()..out.base.len();
-        out.columns = (0..visible).chain(outputs).map(|i| Expr::column(i, out.base.fields[i].ty.clone())).collect();
+        out.columns = (0..visible).chain(outputs).map(|i| out.base.column(i)).collect();
         out.names = fields(&node.schema);
         out.carry = rel.carry;
         Ok(out)

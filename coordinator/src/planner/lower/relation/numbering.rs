@@ -5,7 +5,6 @@ use crate::planner::lower::graph::columns::column_of;
 use crate::planner::text::error::Span;
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar};
 use ef_proto::plan::{Order, Time};
-use ef_proto::schema::DataType;
 
 /// Row numbers without an operator yet.
 #[derive(Clone, Debug)]
@@ -50,10 +49,7 @@ impl Numbering {
     pub fn restrict(&mut self, predicate: Expr, at: usize) -> Option<Expr> {
         if let ExprKind::Binary { op: BinaryOp::And, left, right } = predicate.kind {
             let (left, right) = (self.restrict(*left, at), self.restrict(*right, at));
-            return match (left, right) {
-                (Some(left), Some(right)) => Some(Expr::binary(BinaryOp::And, left, right, DataType::Boolean)),
-                (left, right) => left.or(right),
-            };
+            return left.into_iter().chain(right).reduce(Expr::and);
         }
         let Some((limit, is_all)) = bound(&predicate, at) else { return Some(predicate) };
         self.limit = Some(self.limit.map_or(limit, |known| known.min(limit)));

@@ -1,7 +1,7 @@
 //! `f(…) OVER (PARTITION BY … ORDER BY time …)`: appends to each row results over the rows before it.
 
 use super::aggregate::{Call, call_of};
-use super::rel::Rel;
+use super::rel::{Columns, Rel};
 use super::{Lowering, expr, fields, takes_no_changelog};
 use crate::planner::functions::LIBRARY;
 use crate::planner::logical::time::{Attribute, attribute, no_order, order};
@@ -10,25 +10,12 @@ use crate::planner::text::error::{PlannerError, Span};
 use datafusion_common::ScalarValue;
 use datafusion_expr::expr::{AggregateFunction, Sort as SortExpr, WindowFunction};
 use datafusion_expr::{Expr as DfExpr, Sort, Window, WindowFrameBound, WindowFrameUnits, WindowFunctionDefinition};
-use ef_proto::expr::{Expr, ExprKind, Scalar};
+use ef_proto::expr::{ExprKind, Scalar};
 use ef_proto::plan::{self, Frame, FrameUnit, Framed, Lag, OperatorKind, Order, Over, OverCall, Time, TopN};
-use ef_proto::schema::{DataType, Field};
+use ef_proto::schema::DataType;
 
-/// The columns that the operator reads: its input's, and computed ones.
-pub struct Columns {
-    pub exprs: Vec<Expr>,
-    pub names: Vec<Field>,
-}
-
-impl Columns {
-    pub fn place(&mut self, expr: Expr) -> usize {
-        self.exprs.iter().position(|other| *other == expr).unwrap_or_else(|| {
-            self.names.push(Field::new("argument", expr.ty.clone(), true));
-            self.exprs.push(expr);
-            self.exprs.len() - 1
-        })
-    }
-}
+/// The name of a column that is added for the operator to read.
+const ARGUMENT: &str = "argument";
 
 impl Lowering<'_> {
     pub fn windows(&mut self, window: &Window) -> Result<Rel, PlannerError> {
@@ -50,55 +37,52 @@ impl Lowering<'_> {
         rel.make(&mut self.graph)?;
         let visible = rel.columns.len();
         let schema = window.input.schema();
-        let mut columns = Columns { exprs: rel.columns.clone(), names: rel.names.clone() };
+        let mut columns = Columns::of(&rel);
         let order = match value {
             Some(sort) => {
-                let column = columns.place(expr::lower(&sort.expr, schema)?);
+                let column = columns.place(expr::lower(&sort.expr, schema)?, ARGUMENT);
                 Ok(Order { column, descending: false, nulls_first: sort.nulls_first })
             }
             None => Err(time(first, window, &rel, span)?),
         };
         let keys = first.params.partition_by.iter();
-        let keys = keys.map(|key| Ok(columns.place(expr::lower(key, schema)?))).collect::<Result<_, PlannerError>>()?;
+        let keys = keys
+            .map(|key| Ok(columns.place(expr::lower(key, schema)?, ARGUMENT)))
+            .collect::<Result<_, PlannerError>>()?;
         let names = fields(&window.schema).split_off(visible);
         let mut made = Vec::with_capacity(calls.len());
         for (call, name) in calls.iter().zip(&names) {
-            made.push(match &call.fun {
+            let framed = match &call.fun {
                 WindowFunctionDefinition::AggregateUDF(of) => {
                     let mut params = call.params.clone();
                     #[expect(deprecated)]
                     params.args.retain(|arg| !matches!(arg, DfExpr::Wildcard { .. }));
-                    let call_expr = DfExpr::AggregateFunction(AggregateFunction::new_udf(
+                    DfExpr::AggregateFunction(AggregateFunction::new_udf(
                         of.clone(),
                         params.args,
                         params.distinct,
                         params.filter,
                         vec![],
                         params.null_treatment,
-                    ));
-                    let found = call_of(&call_expr, name, &rel, schema).map_err(|error| error.or_at(span))?;
-                    OverCall::Framed(Framed {
-                        aggregate: aggregate(found, &mut columns, span)?,
-                        frame: frame(call, span)?,
-                    })
+                    ))
                 }
-                WindowFunctionDefinition::WindowUDF(of) if of.name() == "row_number" => row_number(),
-                WindowFunctionDefinition::WindowUDF(of) if LIBRARY.aggregates.contains_key(of.name()) => {
-                    let function = LIBRARY.aggregates[of.name()].clone();
-                    let args = call.params.args.clone();
-                    let call_expr = AggregateFunction::new_udf(function, args, false, None, vec![], None);
-                    let found = call_of(&DfExpr::AggregateFunction(call_expr), name, &rel, schema);
-                    let found = found.map_err(|error| error.or_at(span))?;
-                    OverCall::Framed(Framed {
-                        aggregate: aggregate(found, &mut columns, span)?,
-                        frame: frame(call, span)?,
-                    })
+                WindowFunctionDefinition::WindowUDF(of) if let Some(function) = LIBRARY.aggregates.get(of.name()) => {
+                    function.call(call.params.args.clone())
                 }
-                WindowFunctionDefinition::WindowUDF(_) => OverCall::Lag(lag(call, schema, &mut columns, span)?),
-            });
+                WindowFunctionDefinition::WindowUDF(of) => {
+                    made.push(if of.name() == "row_number" {
+                        row_number()
+                    } else {
+                        OverCall::Lag(lag(call, schema, &mut columns, span)?)
+                    });
+                    continue;
+                }
+            };
+            let found = call_of(&framed, name, &rel, schema).map_err(|error| error.or_at(span))?;
+            let aggregate = aggregate(found, &mut columns, span)?;
+            made.push(OverCall::Framed(Framed { aggregate, frame: frame(call, span)? }));
         }
-        let Columns { exprs, names: read } = columns;
-        rel.project(exprs, read, &mut self.graph)?;
+        rel.project(columns.exprs, columns.names, &mut self.graph)?;
         rel.make(&mut self.graph)?;
         let mut base = rel.base.clone();
         base.fields.extend(names.iter().cloned());
@@ -134,13 +118,11 @@ impl Lowering<'_> {
                 Rel::of(vec![port], base, true)
             }
         };
-        out.columns = (0..visible).chain(results).map(|at| Expr::column(at, out.base.fields[at].ty.clone())).collect();
+        out.columns = (0..visible).chain(results).map(|at| out.base.column(at)).collect();
         out.names = fields(&window.schema);
         Ok(out)
     }
-}
 
-impl Lowering<'_> {
     /// `ORDER BY ts, …`: a row is emitted when event time has reached it. Rows of equal time are ordered by the other
     /// columns.
     pub fn sorted(&mut self, sort: &Sort) -> Result<Rel, PlannerError> {
@@ -156,16 +138,14 @@ impl Lowering<'_> {
         };
         rel.carry = None;
         let (visible, names) = (rel.columns.len(), rel.names.clone());
-        let as_they_are = rel.columns.iter().enumerate().map(|(at, column)| Expr::column(at, column.ty.clone()));
-        let mut columns = Columns { exprs: as_they_are.collect(), names: rel.names.clone() };
+        let mut columns = Columns::of(&rel);
         let mut ties = Vec::with_capacity(sort.expr.len() - 1);
         for by in &sort.expr[1..] {
-            let column = columns.place(expr::lower(&by.expr, sort.input.schema())?);
+            let column = columns.place(expr::lower(&by.expr, sort.input.schema())?, ARGUMENT);
             ties.push(Order { column, descending: !by.asc, nulls_first: by.nulls_first });
         }
         if !ties.is_empty() {
-            let Columns { exprs, names } = columns;
-            rel.project(exprs, names, &mut self.graph)?;
+            rel.project(columns.exprs, columns.names, &mut self.graph)?;
         }
         rel.make(&mut self.graph)?;
         let time = Time::Event { column: at };
@@ -247,7 +227,8 @@ fn aggregate(call: Call, columns: &mut Columns, span: Span) -> Result<plan::Aggr
         ));
     }
     let arg_ty = arg.as_ref().map_or(DataType::Null, |arg| arg.ty.clone());
-    let (arg, filter) = (arg.map(|arg| columns.place(arg)), filter.map(|filter| columns.place(filter)));
+    let (arg, filter) =
+        (arg.map(|arg| columns.place(arg, ARGUMENT)), filter.map(|filter| columns.place(filter, ARGUMENT)));
     Ok(plan::Aggregate { function, own, arg, arg_ty, filter, distinct, ty: out.ty })
 }
 
@@ -265,6 +246,6 @@ fn lag(
         Some(ExprKind::Literal(Scalar::Int(offset))) if (0..1 << 20).contains(&offset) => offset as u64,
         Some(_) => return Err(usage()),
     };
-    let default = args.next().transpose()?.map(|default| columns.place(expr::to_type(default, &value.ty)));
-    Ok(Lag { column: columns.place(value), offset, default })
+    let default = args.next().transpose()?.map(|default| columns.place(expr::to_type(default, &value.ty), ARGUMENT));
+    Ok(Lag { column: columns.place(value, ARGUMENT), offset, default })
 }

@@ -1,10 +1,9 @@
 //! MATCH_RECOGNIZE: an operator that sorts the rows by event time, and one that matches them against the pattern.
 
 use super::aggregate::{Call, call_of};
-use super::over::Columns;
-use super::rel::Rel;
+use super::rel::{Columns, Rel};
 use super::roles::Role;
-use super::{Lowering, expr, fields, takes_no_changelog};
+use super::{Lowering, expr, fields};
 use crate::planner::logical::nodes::TimeAttribute;
 use crate::planner::logical::pattern::{self, MatchNode, Read, ReadItem, Tie};
 use crate::planner::text::diagnose::datafusion;
@@ -16,10 +15,7 @@ use ef_proto::schema::{DataType, Field, Schema};
 
 impl Lowering<'_> {
     pub fn recognize(&mut self, node: &MatchNode) -> Result<Rel, PlannerError> {
-        let mut rel = self.rows(&node.input)?;
-        if rel.changelog {
-            return Err(takes_no_changelog("MATCH_RECOGNIZE", node.span));
-        }
+        let mut rel = self.final_rows(&node.input, "MATCH_RECOGNIZE", node.span)?;
         rel.carry = None;
         rel.make(&mut self.graph)?;
         let input = node.input.schema();
@@ -36,7 +32,7 @@ impl Lowering<'_> {
             return Err(PlannerError::new(what, node.span).hint("accepted: the column of a WATERMARK"));
         }
         let keys: Vec<usize> = node.partition_by.iter().map(index).collect::<Result<_, _>>()?;
-        let mut columns = Columns { exprs: rel.columns.clone(), names: rel.names.clone() };
+        let mut columns = Columns::of(&rel);
         let item_types = fields(&node.pattern.items);
         let mut items = Vec::with_capacity(node.items.len());
         for (ReadItem { variable, read, column, function }, field) in node.items.iter().zip(&item_types) {
@@ -54,7 +50,7 @@ impl Lowering<'_> {
                     let Call { function, own, arg, distinct, out, .. } =
                         call.map_err(|error| error.or_at(node.span))?;
                     let arg_ty = arg.as_ref().map_or(DataType::Null, |arg| arg.ty.clone());
-                    let arg = arg.map(|arg| columns.place(arg));
+                    let arg = arg.map(|arg| columns.place(arg, "argument"));
                     Pick::Aggregate(Aggregate { function, own, arg, arg_ty, filter: None, distinct, ty: out.ty })
                 }
                 (Read::Aggregate, None) => {
@@ -67,8 +63,7 @@ impl Lowering<'_> {
         for Tie { column, descending, nulls_first } in &node.ties {
             ties.push(Order { column: index(column)?, descending: *descending, nulls_first: *nulls_first });
         }
-        let Columns { exprs, names } = columns;
-        rel.project(exprs, names, &mut self.graph)?;
+        rel.project(columns.exprs, columns.names, &mut self.graph)?;
         rel.make(&mut self.graph)?;
         let mut ports = rel.ports.clone();
         if time != Time::Processing {

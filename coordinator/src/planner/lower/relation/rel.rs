@@ -10,7 +10,7 @@ use super::roles::{Role, Windowing};
 use crate::planner::lower::graph::columns::{below, column_of, identity};
 use crate::planner::lower::graph::{Graph, Port};
 use crate::planner::text::error::PlannerError;
-use ef_proto::expr::{BinaryOp, Expr, ExprKind};
+use ef_proto::expr::{Expr, ExprKind};
 use ef_proto::plan::{Calc, OperatorKind, Time, Window, WindowAssign};
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeSet;
@@ -75,6 +75,34 @@ pub struct Made {
     /// The position of each requested expression.
     pub at: Vec<usize>,
     pub carry: Option<Carry>,
+}
+
+/// Expressions that are to become the columns of a relation, with their names.
+pub struct Columns {
+    pub exprs: Vec<Expr>,
+    pub names: Vec<Field>,
+}
+
+impl Columns {
+    /// The columns of `rel` as they are. An operator that reads more adds it behind them.
+    pub fn of(rel: &Rel) -> Columns {
+        let exprs = rel.columns.iter().enumerate().map(|(at, column)| Expr::column(at, column.ty.clone()));
+        Columns { exprs: exprs.collect(), names: rel.names.clone() }
+    }
+
+    /// The position of `expr`. It is added under `name` if it is missing.
+    pub fn place(&mut self, expr: Expr, name: &str) -> usize {
+        let field = Field::new(name, expr.ty.clone(), true);
+        self.place_as(expr, field)
+    }
+
+    fn place_as(&mut self, expr: Expr, field: Field) -> usize {
+        self.exprs.iter().position(|other| *other == expr).unwrap_or_else(|| {
+            self.exprs.push(expr);
+            self.names.push(field);
+            self.exprs.len() - 1
+        })
+    }
 }
 
 impl Rel {
@@ -162,10 +190,7 @@ impl Rel {
             },
             None => predicate,
         };
-        self.filter = Some(match self.filter.take() {
-            Some(below) => Expr::binary(BinaryOp::And, below, predicate, DataType::Boolean),
-            None => predicate,
-        });
+        self.filter = self.filter.take().into_iter().chain([predicate]).reduce(Expr::and);
         Ok(())
     }
 
@@ -185,20 +210,14 @@ impl Rel {
 
     /// Makes the pending Calc, unless it changes nothing. `plain`: without `_op`.
     fn calculate(&mut self, graph: &mut Graph, plain: bool) -> Result<(), PlannerError> {
-        let mut columns = std::mem::take(&mut self.columns);
-        let visible = columns.len();
+        let visible = self.columns.len();
+        let mut made = Columns { exprs: std::mem::take(&mut self.columns), names: std::mem::take(&mut self.names) };
         let carry = self.carry.take().map(|carry| {
-            let place = |base: &usize| {
-                let expr = Expr::column(*base, self.base.fields[*base].ty.clone());
-                let found = columns.iter().position(|column| *column == expr);
-                found.unwrap_or_else(|| {
-                    columns.push(expr);
-                    self.names.push(self.base.fields[*base].clone());
-                    columns.len() - 1
-                })
-            };
+            let place = |base: &usize| made.place_as(self.base.column(*base), self.base.fields[*base].clone());
             Carry { table: carry.table, columns: carry.columns.iter().map(place).collect::<Vec<_>>() }
         });
+        let Columns { exprs: columns, names } = made;
+        self.names = names;
         let roles: Vec<Role> = columns.iter().map(|column| self.role_of(column)).collect();
         let schema = schema_of(&columns, &self.names);
         if self.filter.is_some() || columns != identity(&self.base) || plain {
@@ -297,20 +316,10 @@ impl Rel {
             // Rows must have a column to be counted by.
             plain.insert(0);
         }
-        let mut made: Vec<Expr> =
-            plain.iter().map(|index| Expr::column(*index, self.base.fields[*index].ty.clone())).collect();
-        let mut names: Vec<Field> = plain.iter().map(|index| self.base.fields[*index].clone()).collect();
-        let mut at = Vec::with_capacity(exprs.len());
-        for (expr, name) in exprs {
-            let found = made.iter().position(|column| column == expr);
-            at.push(found.unwrap_or_else(|| {
-                made.push(expr.clone());
-                names.push(name.clone());
-                made.len() - 1
-            }));
-        }
-        self.columns = made;
-        self.names = names;
+        let names = plain.iter().map(|index| self.base.fields[*index].clone()).collect();
+        let mut made = Columns { exprs: plain.iter().map(|index| self.base.column(*index)).collect(), names };
+        let at = exprs.iter().map(|(expr, name)| made.place_as(expr.clone(), name.clone())).collect();
+        (self.columns, self.names) = (made.exprs, made.names);
         self.make(graph)?;
         let inserts = self.inserts || !self.changelog;
         Ok(Made { ports: self.ports, schema: self.base, inserts, at, carry: self.carry })
@@ -327,12 +336,7 @@ impl Rel {
             return self.make_shared(assign, graph);
         }
         let delivered = self.base.len() - 3;
-        let mut needed = BTreeSet::new();
-        self.columns.iter().chain(&self.filter).for_each(|expr| {
-            expr.visit_columns(&mut |column| {
-                needed.insert(column);
-            });
-        });
+        let mut needed: BTreeSet<usize> = self.columns.iter().chain(&self.filter).flat_map(Expr::columns).collect();
         if let Time::Event { column } = assign.time {
             needed.insert(column);
         }
@@ -353,7 +357,7 @@ impl Rel {
             Err(_) => column + kept.len() - delivered,
         };
         let mut below = Rel::of(self.ports.clone(), Schema::new(self.base.fields[..delivered].to_vec()), false);
-        below.columns = kept.iter().map(|i| Expr::column(*i, self.base.fields[*i].ty.clone())).collect();
+        below.columns = kept.iter().map(|i| self.base.column(*i)).collect();
         below.names = kept.iter().map(|i| self.base.fields[*i].clone()).collect();
         below.make(graph)?;
         if let Time::Event { column } = &mut assign.time {

@@ -5,7 +5,7 @@ use super::rel::{Assign, Rel};
 use super::roles::Role;
 use crate::planner::lower::graph::Graph;
 use crate::planner::text::error::PlannerError;
-use ef_proto::expr::{Expr, ExprKind};
+use ef_proto::expr::Expr;
 use ef_proto::function::Builtin;
 use ef_proto::plan::{Aggregate, AggregateFunction, Calc, OperatorKind, Phase, Time, Unnest, WindowAggregate};
 use ef_proto::schema::{DataType, Field, Schema};
@@ -18,7 +18,7 @@ impl Rel {
     pub fn make_sessions(&mut self, assign: Assign, kept: &[usize], graph: &mut Graph) -> Result<(), PlannerError> {
         let delivered = self.base.len() - BOUNDS;
         let bounds = self.base.fields.split_off(delivered);
-        let column = |index: usize| Expr::column(index, self.base.fields[index].ty.clone());
+        let column = |index: usize| self.base.column(index);
         let field = |index: usize| self.base.fields[index].clone();
 
         // Keys, the time, and the whole row.
@@ -31,10 +31,10 @@ impl Rel {
             Time::Processing => Time::Processing,
         };
         let row = DataType::Row(kept.iter().map(|index| field(*index)).collect());
-        let (function, args) = (Builtin::MakeRow.name().to_string(), kept.iter().map(|index| column(*index)).collect());
+        let args = kept.iter().map(|index| column(*index)).collect();
         let mut below = Rel::of(self.ports.clone(), self.base.clone(), false);
         below.columns = inputs.iter().map(|index| column(*index)).collect();
-        below.columns.push(Expr { ty: row.clone(), kind: ExprKind::Call { function, args } });
+        below.columns.push(Expr::call(Builtin::MakeRow.name(), args, row.clone()));
         below.names = inputs.iter().map(|index| field(*index)).collect();
         below.names.push(Field::new("row", row.clone(), true));
         below.make(graph)?;

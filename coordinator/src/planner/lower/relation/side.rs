@@ -94,7 +94,7 @@ fn route(
         project.push(match found {
             Some((_, at)) => {
                 matched = true;
-                to_type(Expr::column(*at, rel.base.fields[*at].ty.clone()), &field.ty)
+                to_type(rel.base.column(*at), &field.ty)
             }
             None => Expr::literal(Scalar::Null, field.ty.clone()),
         });

@@ -116,7 +116,10 @@ impl Written {
             ports.extend(match (input.changelog, with_op) {
                 (false, true) => graph.with_op(input.ports, &input.schema),
                 (true, false) => plain(graph, input.ports, &input.schema),
-                _ if is_kept => vec![upsert::last_of_each(graph, input.ports, &input.schema, &sink.keys, ttl_ms)],
+                _ if is_kept => {
+                    let last = OperatorKind::TopN(upsert::last_of_each(&sink.keys, ttl_ms));
+                    vec![graph.add(last, vec![input.ports], input.schema, true)]
+                }
                 _ => input.ports,
             });
         }

@@ -8,7 +8,8 @@ use crate::planner::logical::catalog::{Catalog, Column, ColumnKind, PlannerTable
 use crate::planner::logical::lookup::LookupSource;
 use crate::planner::logical::temporal::TemporalNode;
 use crate::planner::lower::config::{RUNTIME_MODE, Settings};
-use crate::planner::lower::graph::columns::{identity, is_there};
+use crate::planner::lower::graph::columns::{identity, is_there, text};
+use crate::planner::lower::graph::upsert::last_of_each;
 use crate::planner::lower::graph::{Graph, NodeId, Port};
 use crate::planner::lower::options::Cut;
 use crate::planner::text::diagnose::datafusion;
@@ -22,11 +23,11 @@ use ef_proto::connector::kafka_source::ROW_KIND;
 use ef_proto::connector::{
     Format, Given, KafkaSource, KafkaTopics, OptionError, Options, Residency, SourceCommon, SourceConnector,
 };
-use ef_proto::expr::{Expr, ExprKind, Scalar};
+use ef_proto::expr::Expr;
 use ef_proto::function::Builtin;
 use ef_proto::place::Constraint;
 use ef_proto::plan::{OperatorKind, Order, Progress, Source, Time, TopN, Watermark};
-use ef_proto::schema::{DataType, Field, Schema};
+use ef_proto::schema::{DataType, Field, Schema, Unit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -219,7 +220,7 @@ impl Sources {
         let all: Vec<usize> = (0..used.table.columns.len()).collect();
         let wanted = scan.projection.as_ref().unwrap_or(&all);
         let at: Vec<usize> = wanted.iter().map(|column| in_source[column]).collect();
-        rel.columns = at.iter().map(|at| Expr::column(*at, schema.fields[*at].ty.clone())).collect();
+        rel.columns = at.iter().map(|at| schema.column(*at)).collect();
         rel.names = wanted.iter().map(|column| used.table.columns[*column].field.clone()).collect();
         Ok(rel)
     }
@@ -286,16 +287,7 @@ impl Used {
         let mut schema = graph.nodes[source.node.0].schema.clone();
         schema.fields.pop();
         let keys: Vec<usize> = self.table.primary_key.iter().filter_map(|name| schema.index_of(name)).collect();
-        let last = TopN {
-            order: vec![Order { column: keys[0], descending: false, nulls_first: true }],
-            keys,
-            limit: 1,
-            retracting: true,
-            ttl_ms,
-            time: Some(Time::Processing),
-            replaces: true,
-            ..TopN::default()
-        };
+        let last = TopN { replaces: true, ..last_of_each(&keys, ttl_ms) };
         graph.add(OperatorKind::TopN(last), vec![vec![source]], schema, true)
     }
 
@@ -338,7 +330,7 @@ impl Used {
         let mut values = identity(&readable);
         for column in table.columns.iter().filter(|column| table.names_site(column)) {
             let at = readable.index_of(&column.field.name).expect("declared by the same table");
-            values[at] = Expr::literal(Scalar::String(site.into()), DataType::String);
+            values[at] = text(site);
         }
         let mut project = Vec::with_capacity(self.columns.len());
         let mut fields = Vec::with_capacity(self.columns.len());
@@ -355,11 +347,7 @@ impl Used {
                     expr::to_type(lowered, &ty)
                 }
                 ColumnKind::Proctime => {
-                    let function = Builtin::CurrentTimestamp.name().to_string();
-                    let now = Expr {
-                        kind: ExprKind::Call { function, args: vec![] },
-                        ty: DataType::TimestampLtz(ef_proto::schema::Unit::Milli),
-                    };
+                    let now = Expr::call(Builtin::CurrentTimestamp.name(), vec![], DataType::TimestampLtz(Unit::Milli));
                     expr::to_type(now, &ty)
                 }
             });
@@ -378,12 +366,8 @@ impl Used {
             }),
         };
         // Prune what nobody reads, unless columns are known by their positions.
-        let mut keep: BTreeSet<usize> = BTreeSet::new();
-        for expr in project.iter().chain(watermark.as_ref().map(|watermark| &watermark.expr)) {
-            expr.visit_columns(&mut |column| {
-                keep.insert(column);
-            });
-        }
+        let read = project.iter().chain(watermark.as_ref().map(|watermark| &watermark.expr));
+        let mut keep: BTreeSet<usize> = read.flat_map(Expr::columns).collect();
         keep.extend(connector.own_column().and_then(|name| physical.index_of(name)));
         let positional = format.as_ref().is_some_and(Format::is_positional) || !connector.prunes_keys();
         if positional || keep.range(..physical.len()).next().is_none() {

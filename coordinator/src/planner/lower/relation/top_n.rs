@@ -2,7 +2,7 @@
 
 use super::numbering::Numbering;
 use super::over::{self, row_number};
-use super::rel::Rel;
+use super::rel::{Columns, Rel};
 use super::roles::Role;
 use super::{Lowering, expr, fields};
 use crate::planner::logical::time::{Attribute, attribute};
@@ -47,7 +47,7 @@ impl Lowering<'_> {
         }
         let number = rel.base.len() - 1;
         rel.names = fields(&window.schema);
-        rel.columns = (0..visible).chain([number]).map(|at| Expr::column(at, rel.base.fields[at].ty.clone())).collect();
+        rel.columns = (0..visible).chain([number]).map(|at| rel.base.column(at)).collect();
         if !is_filtered && rel.numbering.as_ref().is_some_and(Numbering::is_certain) {
             rel.make(&mut self.graph)?;
         }
@@ -101,16 +101,8 @@ impl Lowering<'_> {
         span: Span,
     ) -> Result<Rel, PlannerError> {
         rel.carry = None;
-        let mut exprs: Vec<Expr> =
-            rel.columns.iter().enumerate().map(|(at, column)| Expr::column(at, column.ty.clone())).collect();
-        let mut names = rel.names.clone();
-        let mut place = |expr: Expr| {
-            exprs.iter().position(|other| *other == expr).unwrap_or_else(|| {
-                names.push(Field::new("order", expr.ty.clone(), true));
-                exprs.push(expr);
-                exprs.len() - 1
-            })
-        };
+        let mut columns = Columns::of(&rel);
+        let mut place = |expr: Expr| columns.place(expr, "order");
         let keys = keys.iter().map(|key| Ok(place(expr::lower(key, schema)?)));
         let keys = keys.collect::<Result<Vec<usize>, PlannerError>>()?;
         let by = |sort: &Sort| {
@@ -124,7 +116,7 @@ impl Lowering<'_> {
             let column = place(Expr::literal(Scalar::Int(0), DataType::Int32));
             order.push(Order { column, descending: false, nulls_first: true });
         }
-        rel.project(exprs, names, &mut self.graph)?;
+        rel.project(columns.exprs, columns.names, &mut self.graph)?;
         rel.make(&mut self.graph)?;
         let (retracting, ttl_ms) = (rel.changelog, self.ttl_ms(&rel));
         let any = is_any && (rel.inserts || !rel.changelog);

@@ -26,7 +26,7 @@ impl Lowering<'_> {
         out.roles[..column].copy_from_slice(&rel.roles[..column]);
         out.windowing = rel.windowing;
         out.inserts = rel.inserts;
-        out.columns = (0..names.len()).map(|i| Expr::column(i, out.base.fields[i].ty.clone())).collect();
+        out.columns = (0..names.len()).map(|i| out.base.column(i)).collect();
         out.names = names;
         Ok(out)
     }

@@ -7,7 +7,7 @@ use crate::planner::text::error::PlannerError;
 use datafusion_common::DFSchema;
 use datafusion_expr::Values;
 use ef_proto::connector::{Datagen, DatagenField, SourceConnector};
-use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar};
+use ef_proto::expr::{BinaryOp, Expr, Scalar};
 use ef_proto::function::Builtin;
 use ef_proto::plan::{OperatorKind, Source};
 use ef_proto::schema::{DataType, Field, Schema};
@@ -57,17 +57,13 @@ impl Lowering<'_> {
                         Expr::binary(BinaryOp::Eq, Expr::column(0, INT), number, DataType::Boolean)
                     };
                     let branches = rows.into_iter().enumerate().map(|(row, value)| (is_row(row), value)).collect();
-                    Expr { kind: ExprKind::Case { branches, otherwise: None }, ty: ty.clone() }
+                    Expr::case(branches, None, ty.clone())
                 }
                 (_, ty) => {
-                    let call = |builtin: Builtin, args: Vec<Expr>, ty: DataType| Expr {
-                        kind: ExprKind::Call { function: builtin.name().into(), args },
-                        ty,
-                    };
-                    let all = call(Builtin::MakeArray, rows, DataType::Array(Box::new(ty.clone())));
+                    let all = Expr::call(Builtin::MakeArray.name(), rows, DataType::Array(Box::new(ty.clone())));
                     let one = Expr::literal(Scalar::Int(1), INT);
                     let place = Expr::binary(BinaryOp::Add, Expr::column(0, INT), one, INT);
-                    call(Builtin::ElementAt, vec![all, place], ty.clone())
+                    Expr::call(Builtin::ElementAt.name(), vec![all, place], ty.clone())
                 }
             };
             rel.columns.push(made);

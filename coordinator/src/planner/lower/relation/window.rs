@@ -2,7 +2,7 @@
 
 use super::rel::{Assign, Rel};
 use super::roles::{Role, Windowing};
-use super::{Lowering, fields, takes_no_changelog};
+use super::{Lowering, fields};
 use crate::planner::logical::nodes::{TimeAttribute, WindowTvf};
 use crate::planner::lower::graph::columns::column_of;
 use crate::planner::text::diagnose::datafusion;
@@ -12,11 +12,8 @@ use ef_proto::plan::Time;
 
 impl Lowering<'_> {
     pub fn window(&mut self, tvf: &WindowTvf) -> Result<Rel, PlannerError> {
-        let mut rel = self.rows(&tvf.input)?;
         let name = tvf.window.name();
-        if rel.changelog {
-            return Err(takes_no_changelog(name, tvf.span));
-        }
+        let mut rel = self.final_rows(&tvf.input, name, tvf.span)?;
         let column = tvf.time_index().map_err(datafusion)?;
         let role = rel.role(column);
         // Windows over windows of the processing clock close by that clock too.

@@ -4,6 +4,7 @@
 use super::scope::{Lowered, Lowering};
 use crate::planner::logical::catalog::WHOLE_SECONDS;
 use crate::planner::logical::opaque::{self, Form, Opaque};
+use crate::planner::lower::graph::columns::text;
 use crate::planner::text::edition::{Edition, since};
 use crate::planner::text::error::Span;
 use datafusion_expr::{Expr as DfExpr, ExprSchemable, Operator};
@@ -15,8 +16,7 @@ use ef_proto::schema::{DataType, Unit};
 pub fn shown(text: Expr, digits: u8) -> Expr {
     let number = |n: i64| Expr::literal(Scalar::Int(n), DataType::Int32);
     let length = if digits == 0 { 19 } else { 20 + i64::from(digits) };
-    let args = vec![text, number(1), number(length)];
-    Expr { kind: ExprKind::Call { function: Builtin::Substring.name().into(), args }, ty: DataType::String }
+    Expr::call(Builtin::Substring.name(), vec![text, number(1), number(length)], DataType::String)
 }
 
 /// A time without its fraction of a second.
@@ -26,8 +26,7 @@ pub fn whole_second(time: Expr) -> Expr {
 
 fn cut(time: Expr, unit: &str) -> Expr {
     let ty = time.ty.clone();
-    let unit = Expr::literal(Scalar::String(unit.into()), DataType::String);
-    Expr { kind: ExprKind::Call { function: Builtin::FloorTime.name().into(), args: vec![unit, time] }, ty }
+    Expr::call(Builtin::FloorTime.name(), vec![text(unit), time], ty)
 }
 
 impl Lowering<'_> {
@@ -77,8 +76,7 @@ impl Lowering<'_> {
     pub fn time_with_fraction(&self, input: &DfExpr, digits: u8, safe: bool, at: Span) -> Lowered {
         let mut moment = self.expr(input)?;
         if moment.ty == DataType::String {
-            let day = Expr::literal(Scalar::String("1970-01-01 ".into()), DataType::String);
-            moment = Expr::binary(BinaryOp::Concat, day, moment, DataType::String);
+            moment = Expr::binary(BinaryOp::Concat, text("1970-01-01 "), moment, DataType::String);
             let ty = DataType::Timestamp(Unit::Milli);
             moment = Expr { kind: ExprKind::Cast { input: Box::new(moment), safe }, ty };
         }

@@ -88,7 +88,7 @@ impl Lowering<'_> {
             DfExpr::Negative(input) => {
                 let input = self.expr(input)?;
                 let ty = input.ty.clone();
-                Ok(Expr { kind: ExprKind::Unary { op: UnaryOp::Negate, input: Box::new(input) }, ty })
+                Ok(Expr::unary(UnaryOp::Negate, input, ty))
             }
             DfExpr::Between(between) => self.between(between),
             DfExpr::Case(case) => self.case(expr, case),
@@ -121,7 +121,7 @@ impl Lowering<'_> {
         let input = self.expr(input)?;
         let boolean = !matches!(op, UnaryOp::IsNull | UnaryOp::IsNotNull);
         let input = if boolean { to_type(input, &DataType::Boolean) } else { input };
-        Ok(Expr { kind: ExprKind::Unary { op, input: Box::new(input) }, ty: DataType::Boolean })
+        Ok(Expr::unary(op, input, DataType::Boolean))
     }
 
     fn coerced(&self, input: &DfExpr, arrow: &Arrow, safe: bool) -> Lowered {
@@ -166,8 +166,7 @@ impl Lowering<'_> {
             Operator::StringConcat => BinaryOp::Concat,
             Operator::RegexMatch | Operator::RegexNotMatch => {
                 let args = vec![to_type(left, &DataType::String), to_type(right, &DataType::String)];
-                let call = ExprKind::Call { function: Builtin::Regexp.name().into(), args };
-                let matches = Expr { kind: call, ty: DataType::Boolean };
+                let matches = Expr::call(Builtin::Regexp.name(), args, DataType::Boolean);
                 return Ok(if binary.op == Operator::RegexMatch { matches } else { not(matches) });
             }
             other => {
@@ -212,7 +211,7 @@ impl Lowering<'_> {
             return Err(PlannerError::new(what, span_of(text)).hint("accepted: CAST(… AS STRING)"));
         }
         let args = args.into_iter().map(|arg| to_type(arg, &DataType::String)).collect();
-        Ok(Expr { kind: ExprKind::Call { function: "starts_with".into(), args }, ty: DataType::Boolean })
+        Ok(Expr::call("starts_with", args, DataType::Boolean))
     }
 
     /// `ty`: the type of `value`, which is also the type of the result.
@@ -228,7 +227,7 @@ impl Lowering<'_> {
         };
         let low = bound(&between.low, BinaryOp::GtEq, Operator::GtEq)?;
         let high = bound(&between.high, BinaryOp::LtEq, Operator::LtEq)?;
-        let inside = Expr::binary(BinaryOp::And, low, high, DataType::Boolean);
+        let inside = low.and(high);
         Ok(if between.negated { not(inside) } else { inside })
     }
 
@@ -249,7 +248,7 @@ impl Lowering<'_> {
             branches.push((condition, to_type(self.expr(then)?, &ty)));
         }
         let otherwise = case.else_expr.as_ref().map(|other| Ok::<_, PlannerError>(to_type(self.expr(other)?, &ty)));
-        Ok(case_of(branches, otherwise.transpose()?, ty))
+        Ok(Expr::case(branches, otherwise.transpose()?, ty))
     }
 
     fn in_list(&self, list: &df::InList) -> Lowered {
@@ -289,8 +288,7 @@ impl Lowering<'_> {
         }
         if let Some(own) = udf::of_scalar(&call.func) {
             let args = call.args.iter().zip(&own.arguments).map(|(arg, ty)| Ok(to_type(self.expr(arg)?, ty)));
-            let kind = ExprKind::Call { function: own.reference.clone(), args: args.collect::<Result<_, _>>()? };
-            return Ok(Expr { kind, ty: own.result.clone() });
+            return Ok(Expr::call(&own.reference, args.collect::<Result<_, PlannerError>>()?, own.result.clone()));
         }
         if name == "get_field" {
             return self.get_field(&call.args).map_err(|error| error.or_at(span_of(whole)));
@@ -321,7 +319,7 @@ impl Lowering<'_> {
                     fail(format!("{} takes {accepted}, not ({found})", builtin.shown()))
                 })?;
                 constant::check(builtin, &args).map_err(|(what, accepted)| fail(what).hint(accepted))?;
-                Ok(Expr { kind: ExprKind::Call { function: builtin.name().into(), args }, ty })
+                Ok(Expr::call(builtin.name(), args, ty))
             }
             (None, "coalesce" | "nvl" | "ifnull", n) if n > 0 => Ok(coalesce(args, &ty)),
             // The planner's first edition calls NULLIF by this name.
@@ -332,15 +330,15 @@ impl Lowering<'_> {
             (None, "nvl2", 3) => {
                 let otherwise = to_type(args.remove(2), &ty);
                 let [value, then] = two(args);
-                Ok(case_of(vec![(is_not_null(value), to_type(then, &ty))], Some(otherwise), ty))
+                Ok(Expr::case(vec![(is_not_null(value), to_type(then, &ty))], Some(otherwise), ty))
             }
             (None, "regexp_replace", 3 | 4) if matches!(args[1].kind, ExprKind::Literal(Scalar::String(_))) => {
                 if let ExprKind::Literal(Scalar::String(pattern)) = &args[1].kind {
                     constant::regular(pattern).map_err(|(what, accepted)| fail(what).hint(accepted))?;
                 }
-                Ok(Expr { kind: ExprKind::Call { function: name.into(), args }, ty })
+                Ok(Expr::call(name, args, ty))
             }
-            (None, name, _) => Ok(Expr { kind: ExprKind::Call { function: name.into(), args }, ty }),
+            (None, name, _) => Ok(Expr::call(name, args, ty)),
         }
     }
 
@@ -364,8 +362,7 @@ impl Lowering<'_> {
                 }
                 (DataType::Map(key_ty, item), _) => {
                     let (key, ty) = (to_type(key, key_ty), (**item).clone());
-                    let function = Builtin::ElementAt.name().to_string();
-                    Expr { kind: ExprKind::Call { function, args: vec![value, key] }, ty }
+                    Expr::call(Builtin::ElementAt.name(), vec![value, key], ty)
                 }
                 (ty, _) => {
                     return Err(PlannerError::new(format!("{ty} has no field {key}"), span_of(input)));
@@ -436,7 +433,7 @@ fn null_if(value: Expr, other: Expr, ty: DataType) -> Result<Expr, String> {
     let (left, right) = alike(value.clone(), other, &Operator::Eq)?;
     let equal = Expr::binary(BinaryOp::Eq, left, right, DataType::Boolean);
     let null = Expr::literal(Scalar::Null, ty.clone());
-    Ok(case_of(vec![(equal, null)], Some(to_type(value, &ty)), ty))
+    Ok(Expr::case(vec![(equal, null)], Some(to_type(value, &ty)), ty))
 }
 
 /// Casts the operands of arithmetic to the type of the result, except decimals, whose scales differ by rule, and times.
@@ -465,15 +462,11 @@ fn operator(builtin: Builtin) -> Option<BinaryOp> {
 }
 
 fn not(input: Expr) -> Expr {
-    Expr { kind: ExprKind::Unary { op: UnaryOp::Not, input: Box::new(input) }, ty: DataType::Boolean }
+    Expr::unary(UnaryOp::Not, input, DataType::Boolean)
 }
 
 fn is_not_null(input: Expr) -> Expr {
-    Expr { kind: ExprKind::Unary { op: UnaryOp::IsNotNull, input: Box::new(input) }, ty: DataType::Boolean }
-}
-
-fn case_of(branches: Vec<(Expr, Expr)>, otherwise: Option<Expr>, ty: DataType) -> Expr {
-    Expr { kind: ExprKind::Case { branches, otherwise: otherwise.map(Box::new) }, ty }
+    Expr::unary(UnaryOp::IsNotNull, input, DataType::Boolean)
 }
 
 fn coalesce(mut args: Vec<Expr>, ty: &DataType) -> Expr {
@@ -482,7 +475,7 @@ fn coalesce(mut args: Vec<Expr>, ty: &DataType) -> Expr {
         return last.unwrap_or_else(|| Expr::literal(Scalar::Null, ty.clone()));
     }
     let branches = args.into_iter().map(|arg| (is_not_null(arg.clone()), to_type(arg, ty))).collect();
-    case_of(branches, last, ty.clone())
+    Expr::case(branches, last, ty.clone())
 }
 
 fn two(args: Vec<Expr>) -> [Expr; 2] {

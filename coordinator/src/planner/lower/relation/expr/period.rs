@@ -1,8 +1,8 @@
 //! `(start, end) OVERLAPS (start, end)`: whether two periods have a moment in common. The earlier bound of a period is
 //! its start, in whichever order they are written.
 
+use super::alike;
 use super::scope::{Lowered, Lowering};
-use super::{alike, case_of};
 use crate::planner::text::error::{PlannerError, Span};
 use datafusion_expr::{Expr as DfExpr, Operator};
 use ef_proto::expr::{BinaryOp, Expr};
@@ -22,7 +22,7 @@ impl Lowering<'_> {
         let (first, second) = (self.period(args[0], args[1])?, self.period(args[2], args[3])?);
         let one = compared(BinaryOp::GtEq, Operator::GtEq, first.1, second.0)?;
         let other = compared(BinaryOp::GtEq, Operator::GtEq, second.1, first.0)?;
-        Ok(Expr::binary(BinaryOp::And, one, other, DataType::Boolean))
+        Ok(one.and(other))
     }
 
     /// The earlier and the later end. Where one of them is NULL, Flink takes the second for the earlier one.
@@ -42,7 +42,7 @@ impl Lowering<'_> {
         let (one, other) = same_type(one, other, &Operator::LtEq)?;
         let in_order = Expr::binary(BinaryOp::LtEq, one.clone(), other.clone(), DataType::Boolean);
         let either =
-            |yes: &Expr, no: &Expr| case_of(vec![(in_order.clone(), yes.clone())], Some(no.clone()), yes.ty.clone());
+            |yes: &Expr, no: &Expr| Expr::case(vec![(in_order.clone(), yes.clone())], Some(no.clone()), yes.ty.clone());
         Ok((either(&one, &other), either(&other, &one)))
     }
 }

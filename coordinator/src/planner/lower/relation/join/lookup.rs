@@ -9,8 +9,8 @@ use crate::planner::logical::catalog::{ColumnKind, Table};
 use crate::planner::logical::lookup::LookupSource;
 use crate::planner::lower::graph::columns::{below, column_of};
 use crate::planner::lower::relation::expr::{self, to_type};
-use crate::planner::lower::relation::rel::Rel;
-use crate::planner::lower::relation::{Lowering, fields, takes_no_changelog};
+use crate::planner::lower::relation::rel::{Columns, Rel};
+use crate::planner::lower::relation::{Lowering, fields};
 use crate::planner::text::diagnose::datafusion;
 use crate::planner::text::error::{PlannerError, Span};
 use datafusion_common::{DFSchema, JoinType, NullEquality};
@@ -115,10 +115,7 @@ impl Lowering<'_> {
                     .hint("accepted: JOIN, LEFT JOIN"));
             }
         };
-        let mut left = self.rows(&join.left)?;
-        if left.changelog {
-            return Err(takes_no_changelog("a lookup join", span));
-        }
+        let mut left = self.final_rows(&join.left, "a lookup join", span)?;
         if join.null_equality == NullEquality::NullEqualsNull {
             return Err(
                 PlannerError::new("a lookup on IS NOT DISTINCT FROM is not supported", span).hint("accepted: =")
@@ -151,23 +148,18 @@ impl Lowering<'_> {
             PlannerError::new(format!("table `{}`: {what}", table.name), table.place_of("connector"))
         })?;
 
-        let identity = left.columns.iter().enumerate().map(|(at, column)| Expr::column(at, column.ty.clone()));
-        let (mut exprs, mut names): (Vec<Expr>, _) = (identity.collect(), left.names.clone());
+        let mut read = Columns::of(&left);
         let mut lookup_keys = Vec::with_capacity(chosen.len());
         for i in &chosen {
             let Compared { column, value } = &compared[*i];
             let field = physical.fields[*column].clone();
             let value = match &value.kind {
                 ExprKind::Literal(scalar) => LookupValue::Constant(scalar.clone()),
-                _ => LookupValue::Column(exprs.iter().position(|expr| expr == value).unwrap_or_else(|| {
-                    exprs.push(value.clone());
-                    names.push(Field::new("lookup key", value.ty.clone(), true));
-                    exprs.len() - 1
-                })),
+                _ => LookupValue::Column(read.place(value.clone(), "lookup key")),
             };
             lookup_keys.push(LookupKey { field, value });
         }
-        left.project(exprs, names, &mut self.graph)?;
+        left.project(read.exprs, read.names, &mut self.graph)?;
         left.make(&mut self.graph)?;
         let width = left.base.len();
 
@@ -178,24 +170,13 @@ impl Lowering<'_> {
             _ if kind == JoinKind::Inner => column,
             _ => {
                 let ty = column.ty.clone();
-                let key = Expr::column(first_key, physical.fields[first_key].ty.clone());
-                let there = ExprKind::Unary { op: UnaryOp::IsNotNull, input: Box::new(key) };
-                let branches = vec![(Expr { kind: there, ty: DataType::Boolean }, column)];
-                Expr { kind: ExprKind::Case { branches, otherwise: None }, ty }
+                let there = Expr::unary(UnaryOp::IsNotNull, physical.column(first_key), DataType::Boolean);
+                Expr::case(vec![(there, column)], None, ty)
             }
         };
         let columns: Vec<Expr> = right.columns.into_iter().map(guarded).collect();
-        let mut used = BTreeSet::new();
-        columns.iter().for_each(|expr| {
-            expr.visit_columns(&mut |at| {
-                used.insert(at);
-            });
-        });
-        residual.iter().for_each(|expr| {
-            expr.visit_columns(&mut |at| {
-                used.extend(at.checked_sub(visible));
-            });
-        });
+        let filtered = residual.iter().flat_map(Expr::columns).filter_map(|at| at.checked_sub(visible));
+        let used: BTreeSet<usize> = columns.iter().flat_map(Expr::columns).chain(filtered).collect();
         let used: Vec<usize> = used.into_iter().collect();
         let place = |at: usize| width + used.binary_search(&at).expect("used");
         let nullable = |field: &Field| field.nullable || kind == JoinKind::Left;
@@ -203,8 +184,7 @@ impl Lowering<'_> {
         let fields = fields.map(|field| Field { nullable: nullable(field), ..field.clone() });
         let right_schema = Schema::new(fields.collect());
         let to = |at: usize| if at < visible { at } else { place(at - visible) };
-        let filter = residual.into_iter().map(|expr| expr.map_columns(&to));
-        let filter = filter.reduce(|all, expr| Expr::binary(BinaryOp::And, all, expr, DataType::Boolean));
+        let filter = residual.into_iter().map(|expr| expr.map_columns(&to)).reduce(Expr::and);
 
         let schema = Schema::new(left.base.fields.iter().chain(&right_schema.fields).cloned().collect());
         let node = OperatorKind::LookupJoin(LookupJoin {
@@ -226,7 +206,7 @@ impl Lowering<'_> {
         out.roles[..left.roles.len()].copy_from_slice(&left.roles);
         out.windowing = left.windowing;
         out.carry = left.carry;
-        let lefts = (0..visible).map(|at| Expr::column(at, out.base.fields[at].ty.clone()));
+        let lefts = (0..visible).map(|at| out.base.column(at));
         out.columns = lefts.chain(columns.into_iter().map(|expr| expr.map_columns(&place))).collect();
         let rights = right.names.into_iter().map(|name| Field { nullable: nullable(&name), ..name });
         out.names = left.names.into_iter().take(visible).chain(rights).collect();

@@ -16,7 +16,7 @@ use super::roles::Role;
 use crate::planner::text::error::PlannerError;
 use datafusion_common::JoinType;
 use datafusion_expr::{Join, LogicalPlan};
-use ef_proto::expr::{BinaryOp, Expr, ExprKind, UnaryOp};
+use ef_proto::expr::{BinaryOp, Expr, UnaryOp};
 use ef_proto::plan::JoinKind;
 use ef_proto::schema::DataType;
 use side::{Both, Side, span};
@@ -126,26 +126,19 @@ impl Inputs<'_> {
     ) -> Result<Paired, PlannerError> {
         let Inputs { join, plans, left, right, .. } = self;
         let mut sides = [Side::of(left), Side::of(right)];
-        let mut push = |(l, r): (Expr, Expr)| {
-            let r = to_type(r, &l.ty);
-            (sides[0].push(l), sides[1].push(r))
-        };
+        let mut push = |pair| side::push_keys(&mut sides, pair);
         let keys: Vec<(usize, usize)> = keys.into_iter().map(&mut push).collect();
         let excluding = excluding.map(&mut push);
         let others: Vec<(usize, usize)> =
             others.iter().map(|(l, r)| (sides[0].push_column(*l), sides[1].push_column(*r))).collect();
         let both = Both::make(sides, lowering)?;
-        let place = |(l, r): (usize, usize)| (both.left.at[l], both.right.at[r]);
+        let place = |pair| both.pair(pair);
         let mut filter = condition(join, plans, &both)?;
         // NOT IN: a pair excludes the left row unless it is surely different, so also when a side is NULL.
         if let Some((l, r)) = excluding.map(place) {
             let equal = Expr::binary(BinaryOp::Eq, both.column(l), both.column(both.width() + r), DataType::Boolean);
-            let kind = ExprKind::Unary { op: UnaryOp::IsNotFalse, input: Box::new(equal) };
-            let matches = Expr { kind, ty: DataType::Boolean };
-            filter = Some(match filter {
-                Some(filter) => Expr::binary(BinaryOp::And, filter, matches, DataType::Boolean),
-                None => matches,
-            });
+            let matches = Expr::unary(UnaryOp::IsNotFalse, equal, DataType::Boolean);
+            filter = filter.into_iter().chain([matches]).reduce(Expr::and);
         }
         let [keys, others] = [keys, others].map(|pairs| pairs.into_iter().map(place).collect());
         Ok(Paired { both, keys, others, filter })

@@ -1,10 +1,10 @@
 //! `FOR SYSTEM_TIME AS OF o.proc_time` with a table that the job reads: all subtasks have its newest rows.
 
-use super::side::{Both, Side};
-use super::temporal::condition;
+use super::side::{Both, Side, push_keys};
+use super::temporal::{condition, keys};
 use crate::planner::logical::temporal::TemporalNode;
 use crate::planner::lower::relation::rel::Rel;
-use crate::planner::lower::relation::{Lowering, expr, takes_no_changelog};
+use crate::planner::lower::relation::{Lowering, takes_no_changelog};
 use crate::planner::text::diagnose::datafusion;
 use crate::planner::text::error::PlannerError;
 use datafusion_common::Column;
@@ -22,15 +22,10 @@ impl Lowering<'_> {
             let message = "FOR SYSTEM_TIME AS OF a table whose rows are updated needs its key";
             return Err(PlannerError::new(message, node.span).hint("accepted: PRIMARY KEY (id) NOT ENFORCED"));
         }
-        let mut pairs = Vec::with_capacity(node.on.len());
-        for (l, r) in &node.on {
-            let (l, r) = (expr::lower(l, node.left.schema())?, expr::lower(r, node.right.schema())?);
-            let (l, r) = (left.over_base(l), right.over_base(r));
-            pairs.push((l.clone(), expr::to_type(r, &l.ty)));
-        }
+        let pairs = keys(node, &left, &right)?;
         let right_columns = right.columns.clone();
         let mut sides = [Side::of(left), Side::of(right)];
-        let pairs: Vec<(usize, usize)> = pairs.into_iter().map(|(l, r)| (sides[0].push(l), sides[1].push(r))).collect();
+        let pairs: Vec<(usize, usize)> = pairs.into_iter().map(|pair| push_keys(&mut sides, pair)).collect();
         let mut own = Vec::with_capacity(key.len());
         for column in key {
             let at = node.right.schema().index_of_column(column).map_err(datafusion)?;
@@ -39,7 +34,7 @@ impl Lowering<'_> {
         let both = Both::make(sides, self)?;
         let join = TemporalJoin {
             outer: node.outer,
-            keys: pairs.into_iter().map(|(l, r)| (both.left.at[l], both.right.at[r])).collect(),
+            keys: pairs.into_iter().map(|pair| both.pair(pair)).collect(),
             left_time: 0,
             right_time: 0,
             filter: condition(node, &both)?,

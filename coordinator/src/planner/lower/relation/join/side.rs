@@ -3,6 +3,7 @@
 use crate::planner::lower::graph::Graph;
 use crate::planner::lower::graph::columns::column_of;
 use crate::planner::lower::relation::Lowering;
+use crate::planner::lower::relation::expr::to_type;
 use crate::planner::lower::relation::rel::{Made, Rel};
 use crate::planner::lower::relation::roles::Role;
 use crate::planner::text::diagnose::span_of;
@@ -40,7 +41,7 @@ impl Side {
 
     /// Adds a column of the base; see [`Side::push`].
     pub fn push_column(&mut self, index: usize) -> usize {
-        self.push(Expr::column(index, self.rel.base.fields[index].ty.clone()))
+        self.push(self.rel.base.column(index))
     }
 
     /// The roles of the visible columns in windows.
@@ -80,13 +81,18 @@ impl Both {
         Ok(Both { left, right, schema, visible, of_left, names, roles })
     }
 
+    /// The columns of each side for a pair of positions from [`Side::push`].
+    pub fn pair(&self, (l, r): (usize, usize)) -> (usize, usize) {
+        (self.left.at[l], self.right.at[r])
+    }
+
     /// How many columns the left input has.
     pub fn width(&self) -> usize {
         self.left.schema.len()
     }
 
     pub fn column(&self, at: usize) -> Expr {
-        Expr::column(at, self.schema.fields[at].ty.clone())
+        self.schema.column(at)
     }
 
     /// Adds the operator. A semi join or anti join has the columns of the left input alone.
@@ -106,7 +112,7 @@ impl Both {
         let port = graph.add(node, inputs, schema.clone(), changelog);
         let mut out = Rel::of(vec![port], schema, changelog);
         let visible = &self.visible[..if is_half { self.of_left } else { self.visible.len() }];
-        out.columns = visible.iter().map(|at| Expr::column(*at, out.base.fields[*at].ty.clone())).collect();
+        out.columns = visible.iter().map(|at| out.base.column(*at)).collect();
         out.names = self.names[..visible.len()].to_vec();
         for (name, at) in out.names.iter_mut().zip(visible) {
             name.nullable |= out.base.fields[*at].nullable;
@@ -119,4 +125,10 @@ impl Both {
 pub fn span(join: &Join) -> Span {
     let sides = join.on.iter().flat_map(|(l, r): &(DfExpr, DfExpr)| [l, r]).chain(&join.filter);
     sides.map(span_of).find(Span::is_known).unwrap_or(Span::UNKNOWN)
+}
+
+/// Adds a pair of keys to the sides, the right one in the type of the left one.
+pub fn push_keys([left, right]: &mut [Side; 2], (l, r): (Expr, Expr)) -> (usize, usize) {
+    let r = to_type(r, &l.ty);
+    (left.push(l), right.push(r))
 }

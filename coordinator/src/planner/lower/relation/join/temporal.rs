@@ -1,18 +1,18 @@
 //! Joins with the version at a row's event time.
 
-use super::side::{Both, Side};
+use super::side::{Both, Side, push_keys};
 use crate::planner::logical::catalog::scanned;
 use crate::planner::logical::temporal::{TemporalNode, Versions};
 use crate::planner::lower::graph::columns::column_of;
 use crate::planner::lower::relation::rel::Rel;
 use crate::planner::lower::relation::roles::{Role, Windowing};
-use crate::planner::lower::relation::{Lowering, expr, fields, takes_no_changelog};
+use crate::planner::lower::relation::{Lowering, expr, fields};
 use crate::planner::text::diagnose::datafusion;
 use crate::planner::text::error::PlannerError;
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_expr::{Expr as DfExpr, LogicalPlan};
-use ef_proto::expr::{BinaryOp, Expr};
-use ef_proto::plan::{OperatorKind, TemporalJoin};
+use ef_proto::expr::Expr;
+use ef_proto::plan::{JoinKind, OperatorKind, TemporalJoin};
 use ef_proto::schema::DataType;
 
 impl Lowering<'_> {
@@ -22,18 +22,11 @@ impl Lowering<'_> {
             Versions::Newest(key) => return self.shared_join(node, key),
         };
         let refuse = |what: &str, hint: &str| Err(PlannerError::new(what, node.span).hint(hint));
-        let left = self.rows(&node.left)?;
-        if left.changelog {
-            return Err(takes_no_changelog("a join with FOR SYSTEM_TIME AS OF", node.span));
-        }
+        let left = self.final_rows(&node.left, "a join with FOR SYSTEM_TIME AS OF", node.span)?;
         let left_time = node.left.schema().index_of_column(left_time).map_err(datafusion)?;
         let left_time = left.columns[left_time].clone();
         let mut right = self.plan(&node.right)?;
-        let mut keys = Vec::with_capacity(node.on.len());
-        for (l, r) in &node.on {
-            let (l, r) = (expr::lower(l, node.left.schema())?, expr::lower(r, node.right.schema())?);
-            keys.push((left.over_base(l), right.over_base(r)));
-        }
+        let keys = keys(node, &left, &right)?;
         const ACCEPTED: &str = "accepted: ON with `=` for each column of the PRIMARY KEY, or of the PARTITION BY, of the table that has \
                                 versions, and no other";
         let version_time = match right.numbering.take() {
@@ -56,7 +49,7 @@ impl Lowering<'_> {
                 if found != wanted || found.len() != keys.len() {
                     return refuse("FOR SYSTEM_TIME AS OF by other columns than the key of the versions", ACCEPTED);
                 }
-                Expr::column(time, right.base.fields[time].ty.clone())
+                right.base.column(time)
             }
             None => {
                 let columns: Vec<&str> = node.on.iter().filter_map(|(_, r)| name(r)).collect();
@@ -71,7 +64,7 @@ impl Lowering<'_> {
                         "accepted: a WATERMARK",
                     );
                 };
-                Expr::column(time, right.base.fields[time].ty.clone())
+                right.base.column(time)
             }
         };
         // A version that the outer query filters out still exists, and matches no row.
@@ -79,25 +72,15 @@ impl Lowering<'_> {
         let changelog = right.changelog;
         let windowing = left.windowing.clone();
         let mut sides = [Side::of(left), Side::of(right)];
-        let mut pairs = Vec::with_capacity(keys.len());
-        for (l, r) in keys {
-            let r = expr::to_type(r, &l.ty);
-            pairs.push((sides[0].push(l), sides[1].push(r)));
-        }
+        let pairs: Vec<(usize, usize)> = keys.into_iter().map(|pair| push_keys(&mut sides, pair)).collect();
         let (left_time, right_time) = (sides[0].push(left_time), sides[1].push(version_time));
         let passes = passes.map(|passes| sides[1].push(expr::to_type(passes, &DataType::Boolean)));
         let both = Both::make(sides, self)?;
-        let mut filter = condition(node, &both)?;
-        if let Some(passes) = passes {
-            let passes = Expr::column(both.width() + both.right.at[passes], DataType::Boolean);
-            filter = Some(match filter {
-                Some(filter) => Expr::binary(BinaryOp::And, filter, passes, DataType::Boolean),
-                None => passes,
-            });
-        }
+        let passes = passes.map(|passes| Expr::column(both.width() + both.right.at[passes], DataType::Boolean));
+        let filter = condition(node, &both)?.into_iter().chain(passes).reduce(Expr::and);
         let join = TemporalJoin {
             outer: node.outer,
-            keys: pairs.into_iter().map(|(l, r)| (both.left.at[l], both.right.at[r])).collect(),
+            keys: pairs.into_iter().map(|pair| both.pair(pair)).collect(),
             left_time: both.left.at[left_time],
             right_time: both.right.at[right_time],
             filter,
@@ -112,32 +95,33 @@ impl Lowering<'_> {
     pub fn versioned(
         &mut self,
         node: &TemporalNode,
-        both: Both,
+        mut both: Both,
         changelog: bool,
         windowing: Option<Windowing>,
         join: TemporalJoin,
     ) -> Rel {
-        let width = both.width();
-        let Both { left, right, mut schema, visible, of_left, names, roles } = both;
-        let right_ports = match changelog {
-            true => self.graph.as_changelog(right.ports, &right.schema),
-            false => self.graph.with_op(right.ports, &right.schema),
+        let ports = std::mem::take(&mut both.right.ports);
+        both.right.ports = match changelog {
+            true => self.graph.as_changelog(ports, &both.right.schema),
+            false => self.graph.with_op(ports, &both.right.schema),
         };
-        schema.fields[width..].iter_mut().for_each(|field| field.nullable |= node.outer);
-        let kind = OperatorKind::TemporalJoin(join);
-        let port = self.graph.add(kind, vec![left.ports, right_ports], schema.clone(), false);
-        let mut out = Rel::of(vec![port], schema, false);
-        for (at, role) in visible.iter().zip(roles).take(of_left) {
+        let kind = if node.outer { JoinKind::Left } else { JoinKind::Inner };
+        let mut out = both.joined(kind, OperatorKind::TemporalJoin(join), false, &mut self.graph);
+        for (at, role) in both.visible.iter().zip(both.roles).take(both.of_left) {
             out.roles[*at] = role;
         }
         out.windowing = windowing;
-        out.columns = visible.iter().map(|at| Expr::column(*at, out.base.fields[*at].ty.clone())).collect();
-        out.names = names;
         for (name, shown) in out.names.iter_mut().zip(fields(&node.schema)) {
             name.nullable = shown.nullable;
         }
         out
     }
+}
+
+/// The equal keys of the join, over the bases of its sides.
+pub fn keys(node: &TemporalNode, left: &Rel, right: &Rel) -> Result<Vec<(Expr, Expr)>, PlannerError> {
+    let key = |expr, plan: &LogicalPlan, rel: &Rel| expr::lower(expr, plan.schema()).map(|key| rel.over_base(key));
+    node.on.iter().map(|(l, r)| Ok((key(l, &node.left, left)?, key(r, &node.right, right)?))).collect()
 }
 
 /// The condition for a pair of rows besides its keys, over the columns of both sides.
