@@ -2,21 +2,9 @@
 
 use super::describe::Page;
 use super::human::{self, NOTHING, age, or_nothing, since, timestamp};
-use super::table::{Column, Table};
+use super::table::{Cell, Table, fixed, moving};
 use ef_proto::wire::generated::access::{Authority, Caller, Member, Token};
 use serde_json::Value;
-use std::fmt::Display;
-
-/// What a row shows in a column.
-type Cell = (Column, String);
-
-fn fixed(name: &'static str, value: impl Display) -> Cell {
-    (Column::new(name), value.to_string())
-}
-
-fn moving(name: &'static str, value: impl Display) -> Cell {
-    (Column::volatile(name), value.to_string())
-}
 
 /// A row for each item, known by its first two cells. Only a wide table has more than `narrow` columns; they are those of the
 /// default item.

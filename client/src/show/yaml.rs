@@ -1,26 +1,30 @@
 //! JSON values as YAML 1.2 in block style. A string is written plain only where every reader takes it for that very
 //! string, those of YAML 1.1 included, for which `no`, `1:30` and `0o7` are something else; otherwise in double quotes.
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 /// A document, with a line break at its end.
 pub fn write(value: &Value) -> String {
     let mut out = String::new();
+    node(value, 0, &mut out);
+    out
+}
+
+/// A value and the line break behind it. The first line is not indented: the caller has written what stands before it,
+/// which for an item of a list is its dash.
+fn node(value: &Value, indent: usize, out: &mut String) {
     match value {
-        Value::Object(map) if !map.is_empty() => mapping(value, 0, &mut out),
-        Value::Array(list) if !list.is_empty() => sequence(list, 0, &mut out),
+        Value::Object(map) if !map.is_empty() => mapping(map, indent, out),
+        Value::Array(list) if !list.is_empty() => sequence(list, indent, out),
         _ => {
             out.push_str(&scalar(value));
             out.push('\n');
         }
     }
-    out
 }
 
-/// The entries of a map that is not empty. The first line is not indented: the caller has written what stands before
-/// it, which for an item of a list is its dash.
-fn mapping(value: &Value, indent: usize, out: &mut String) {
-    let Value::Object(map) = value else { unreachable!("called for maps") };
+/// The entries of a map that is not empty.
+fn mapping(map: &Map<String, Value>, indent: usize, out: &mut String) {
     for (i, (key, value)) in map.iter().enumerate() {
         if i > 0 {
             blanks(indent, out);
@@ -31,7 +35,7 @@ fn mapping(value: &Value, indent: usize, out: &mut String) {
             Value::Object(inner) if !inner.is_empty() => {
                 out.push('\n');
                 blanks(indent + 2, out);
-                mapping(value, indent + 2, out);
+                mapping(inner, indent + 2, out);
             }
             Value::Array(list) if !list.is_empty() => {
                 out.push('\n');
@@ -41,8 +45,7 @@ fn mapping(value: &Value, indent: usize, out: &mut String) {
             }
             _ => {
                 out.push(' ');
-                out.push_str(&scalar(value));
-                out.push('\n');
+                node(value, indent, out);
             }
         }
     }
@@ -54,14 +57,7 @@ fn sequence(list: &[Value], indent: usize, out: &mut String) {
             blanks(indent, out);
         }
         out.push_str("- ");
-        match item {
-            Value::Object(map) if !map.is_empty() => mapping(item, indent + 2, out),
-            Value::Array(inner) if !inner.is_empty() => sequence(inner, indent + 2, out),
-            _ => {
-                out.push_str(&scalar(item));
-                out.push('\n');
-            }
-        }
+        node(item, indent + 2, out);
     }
 }
 

@@ -66,20 +66,8 @@ fn tier(text: &str) -> Result<(String, Option<String>), String> {
     Ok((name, site.map(str::to_string)))
 }
 
-pub fn run(args: Args) -> Exit {
+pub async fn run(args: Args) -> Result<(), Exit> {
     let What::Start(start) = args.what;
-    // On this very thread: the kernel ends the processes with the thread that started them.
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return Exit::Failed(format!("cannot start the runtime: {error}")),
-    };
-    match runtime.block_on(serve(start)) {
-        Ok(()) => Exit::Done,
-        Err(exit) => exit,
-    }
-}
-
-async fn serve(start: Start) -> Result<(), Exit> {
     let workers = u64::from(start.workers).max(1);
     let half = resources::machine_memory_bytes() / 2 / workers;
     let each = start.memory.unwrap_or_else(|| half.clamp(MEMORY_BYTES_MIN, MEMORY_BYTES_MAX_DEFAULT));

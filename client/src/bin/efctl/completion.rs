@@ -1,6 +1,7 @@
 //! `efctl completion bash|zsh|fish|elvish|powershell`.
 
-use super::{Cli, Exit};
+use super::Cli;
+use super::exit::{self, Exit};
 use clap::CommandFactory;
 use clap_complete::Shell;
 
@@ -9,8 +10,8 @@ pub struct Args {
     shell: Shell,
 }
 
-pub fn run(args: Args) -> Exit {
+pub fn run(args: Args) -> Result<(), Exit> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "efctl", &mut script);
-    Exit::printed(&String::from_utf8_lossy(&script))
+    exit::print(&String::from_utf8_lossy(&script))
 }

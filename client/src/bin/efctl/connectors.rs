@@ -1,6 +1,6 @@
 //! `efctl connectors [NAME]`: which connectors and formats there are, and all options of one.
 
-use super::Exit;
+use super::exit::{self, Exit};
 use super::get::{Format, document};
 use clap::builder::PossibleValuesParser;
 use ef_client::show::human::or_nothing;
@@ -19,7 +19,7 @@ pub struct Args {
     output: Format,
 }
 
-pub fn run(args: Args) -> Exit {
+pub fn run(args: Args) -> Result<(), Exit> {
     let Args { name, output } = args;
     let wide = output == Format::Wide;
     let found = name.and_then(|name| all().chain(FORMATS).find(|about| about.name == name));
@@ -44,7 +44,7 @@ pub fn run(args: Args) -> Exit {
             document(&all, output)
         }
     };
-    Exit::printed(&text)
+    exit::print(&text)
 }
 
 fn is_format(about: &About) -> bool {

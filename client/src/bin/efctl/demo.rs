@@ -1,13 +1,12 @@
 //! `efctl demo`: simulated pumps with planted faults, cleaning, 5 s windows, a tree model, alerts; then how many of the
 //! planted faults were found.
 
-use super::Exit;
-use super::live::Live;
+use super::exit::{self, Exit};
+use super::live;
 use super::run::{finish, start_log};
 use ef_client::embedded::{self, Resume, RunOptions};
 use ef_client::output::tell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::IsTerminal;
 use std::path::Path;
 
 const SQL: &str = include_str!("../../../demo/pumps.sql");
@@ -31,36 +30,27 @@ pub struct Args {
     explain: bool,
 }
 
-pub fn run(args: Args) -> Exit {
+pub fn run(args: Args) -> Result<(), Exit> {
     if args.print_sql {
         print!("{SQL}");
-        return Exit::Done;
+        return Ok(());
     }
-    let folder = match tempfile::Builder::new().prefix("efctl-demo-").tempdir() {
-        Ok(folder) => folder,
-        Err(error) => return Exit::Failed(format!("cannot make a temporary directory: {error}")),
-    };
+    let folder = tempfile::Builder::new().prefix("efctl-demo-").tempdir();
+    let folder = folder.map_err(|error| Exit::Failed(format!("cannot make a temporary directory: {error}")))?;
     let (model, verdicts) = (folder.path().join("pumps.onnx"), folder.path().join("verdicts"));
-    if let Err(error) = std::fs::write(&model, MODEL) {
-        return Exit::Failed(format!("cannot write {}: {error}", model.display()));
-    }
+    std::fs::write(&model, MODEL)
+        .map_err(|error| Exit::Failed(format!("cannot write {}: {error}", model.display())))?;
     // A rate that no machine reaches stands for none.
     let rate = if args.rows_per_second == 0 { 1_000_000_000 } else { args.rows_per_second };
-    let vars: BTreeMap<String, String> = [
-        ("rows", args.rows.to_string()),
-        ("rows_per_second", rate.to_string()),
-        ("model", model.display().to_string()),
-        ("verdicts", verdicts.display().to_string()),
-    ]
-    .into_iter()
-    .map(|(key, value)| (key.to_string(), value))
-    .collect();
-    let plan = match embedded::plan(SQL, &vars, "demo", Some(args.parallelism)) {
-        Ok(plan) => plan,
-        Err(message) => return Exit::Usage(message),
-    };
+    let vars = BTreeMap::from([
+        ("rows".into(), args.rows.to_string()),
+        ("rows_per_second".into(), rate.to_string()),
+        ("model".into(), model.display().to_string()),
+        ("verdicts".into(), verdicts.display().to_string()),
+    ]);
+    let plan = embedded::plan(SQL, &vars, "demo", Some(args.parallelism)).map_err(Exit::Usage)?;
     if args.explain {
-        return Exit::printed(&format!("{}\n", ef_proto::plan::text(&plan).trim_end()));
+        return exit::print(&format!("{}\n", ef_proto::plan::text(&plan).trim_end()));
     }
     tell(format_args!("{} readings of simulated pumps; alerts as the model raises them:", args.rows));
     start_log();
@@ -72,23 +62,8 @@ pub fn run(args: Args) -> Exit {
         secrets_dir: None,
         commit_early: false,
     };
-    let live = std::io::stderr().is_terminal();
-    let ended = embedded::run(options, &mut |view| {
-        if live {
-            Live::show(view)
-        }
-    });
-    if live {
-        Live::clear();
-    }
-    let exit = finish(ended, None, false);
-    if matches!(exit, Exit::Done) {
-        match count(&verdicts) {
-            Ok(counts) => return Exit::printed(&format!("{counts}\n")),
-            Err(message) => return Exit::Failed(message),
-        }
-    }
-    exit
+    finish(live::shown(true, |watch| embedded::run(options, watch)), None, false)?;
+    exit::print(&format!("{}\n", count(&verdicts).map_err(Exit::Failed)?))
 }
 
 /// Planted episodes, those with an alert, and alerts where nothing was planted.

@@ -23,14 +23,11 @@ pub enum Exit {
     Interrupted,
 }
 
-impl Exit {
-    pub fn printed(text: &str) -> Exit {
-        match output::print(text) {
-            Ok(()) => Exit::Done,
-            Err(message) => Exit::Failed(message),
-        }
-    }
+pub fn print(text: &str) -> Result<(), Exit> {
+    output::print(text).map_err(Exit::Failed)
+}
 
+impl Exit {
     pub fn code(&self) -> u8 {
         match self {
             Exit::Done => 0,

@@ -1,6 +1,6 @@
 //! `efctl explain FILE`: the operator graph as text, JSON or dot; planned here, or for each place by the coordinator.
 
-use super::Exit;
+use super::exit::{self, Exit};
 use super::job::{JobArgs, Read};
 use super::session::Session;
 use super::submit;
@@ -50,18 +50,13 @@ pub async fn ask(args: Args, session: &mut Session) -> Result<(), Exit> {
     session.print(&format!("{}\n", explained.text.trim_end()))
 }
 
-pub fn run(args: Args) -> Exit {
-    let plan = match plan(&args.job) {
-        Ok((_, plan)) => plan,
-        Err(exit) => return exit,
-    };
+pub fn run(args: Args) -> Result<(), Exit> {
+    let (_, plan) = plan(&args.job)?;
     let text = match args.format {
         Format::Text => ef_proto::plan::text(&plan),
         Format::Dot => ef_proto::plan::dot(&plan),
-        Format::Json => match serde_json::to_string_pretty(&plan) {
-            Ok(json) => json,
-            Err(error) => return Exit::Failed(format!("cannot write the plan as JSON: {error}")),
-        },
+        Format::Json => serde_json::to_string_pretty(&plan)
+            .map_err(|error| Exit::Failed(format!("cannot write the plan as JSON: {error}")))?,
     };
-    Exit::printed(&format!("{}\n", text.trim_end()))
+    exit::print(&format!("{}\n", text.trim_end()))
 }

@@ -207,11 +207,11 @@ impl Remote {
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    let exit = match cli.command {
+    let ended = match cli.command {
         #[cfg(feature = "small")]
         Command::Run(args) => run::run(args),
         #[cfg(feature = "small")]
-        Command::Explain(args) if args.places => asking(async {
+        Command::Explain(args) if args.places => block_on(async {
             let mut session = Session::open(&cli.connection)?;
             explain::ask(args, &mut session).await
         }),
@@ -222,24 +222,24 @@ fn main() -> ExitCode {
         #[cfg(feature = "small")]
         Command::Demo(args) => demo::run(args),
         #[cfg(feature = "small")]
-        Command::Cluster(args) => cluster::run(args),
+        Command::Cluster(args) => block_on(cluster::run(args)),
         #[cfg(feature = "embedded")]
         Command::Serve(args) => serve::run(args),
         #[cfg(not(feature = "small"))]
-        Command::Run(_) => missing::run("run"),
+        Command::Run(_) => Err(missing::run("run")),
         #[cfg(not(feature = "small"))]
-        Command::Explain(_) => missing::run("explain"),
+        Command::Explain(_) => Err(missing::run("explain")),
         #[cfg(not(feature = "small"))]
-        Command::Connectors(_) => missing::run("connectors"),
+        Command::Connectors(_) => Err(missing::run("connectors")),
         #[cfg(not(feature = "small"))]
-        Command::Demo(_) => missing::run("demo"),
+        Command::Demo(_) => Err(missing::run("demo")),
         #[cfg(not(feature = "small"))]
-        Command::Cluster(_) => missing::run("cluster"),
+        Command::Cluster(_) => Err(missing::run("cluster")),
         #[cfg(not(feature = "embedded"))]
-        Command::Serve(_) => missing::run("serve"),
-        Command::Login(args) => asking(login::run(args, &cli.connection)),
+        Command::Serve(_) => Err(missing::run("serve")),
+        Command::Login(args) => block_on(login::run(args, &cli.connection)),
         Command::Context(args) => contexts(args, &cli.connection),
-        Command::Remote(command) => asking(async {
+        Command::Remote(command) => block_on(async {
             let mut session = Session::open(&cli.connection)?;
             let ended = command.run(&mut session).await;
             session.follow_root();
@@ -248,21 +248,16 @@ fn main() -> ExitCode {
         Command::Version => version::run(),
         Command::Completion(args) => completion::run(args),
     };
-    exit.report()
+    ended.err().unwrap_or(Exit::Done).report()
 }
 
-/// Runs what asks a coordinator.
-fn asking(work: impl Future<Output = Result<(), Exit>>) -> Exit {
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return Exit::Failed(format!("cannot start the runtime: {error}")),
-    };
-    runtime.block_on(work).err().unwrap_or(Exit::Done)
+/// Runs what waits for others, on this very thread: the kernel ends the processes of a cluster with the thread that
+/// started them.
+fn block_on(work: impl Future<Output = Result<(), Exit>>) -> Result<(), Exit> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| Exit::Failed(format!("cannot start the runtime: {error}")))?.block_on(work)
 }
 
-fn contexts(args: context::Args, connection: &Connection) -> Exit {
-    match login::store().and_then(|store| Ok(context::run(args, connection, &store)?)) {
-        Ok(text) => Exit::printed(&text),
-        Err(exit) => exit,
-    }
+fn contexts(args: context::Args, connection: &Connection) -> Result<(), Exit> {
+    exit::print(&context::run(args, connection, &login::store()?)?)
 }

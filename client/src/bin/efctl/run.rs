@@ -3,13 +3,12 @@
 use super::Exit;
 use super::explain;
 use super::job::JobArgs;
-use super::live::Live;
+use super::live;
 use ef_client::embedded::{self, Ended, Ports, Resume, RunOptions};
 use ef_client::output::tell;
 use ef_client::resources;
 use ef_coordinator::flags::Labels;
 use ef_worker::config;
-use std::io::IsTerminal;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -54,21 +53,12 @@ pub struct Args {
     quiet: bool,
 }
 
-pub fn run(args: Args) -> Exit {
-    let (sql, plan) = match explain::plan(&args.job) {
-        Ok(planned) => planned,
-        Err(exit) => return exit,
-    };
+pub fn run(args: Args) -> Result<(), Exit> {
+    let (sql, plan) = explain::plan(&args.job)?;
     let machine_bytes = resources::machine_memory_bytes();
     let memory_bytes = args.memory.as_deref().map(|text| config::memory_bytes(Some(text), machine_bytes)).transpose();
-    let memory_bytes = match memory_bytes {
-        Ok(bytes) => bytes,
-        Err(error) => return Exit::Usage(error.message),
-    };
-    let labels = match args.labels.read() {
-        Ok(labels) => labels,
-        Err(error) => return Exit::Usage(error.message),
-    };
+    let memory_bytes = memory_bytes.map_err(|error| Exit::Usage(error.message))?;
+    let labels = args.labels.read().map_err(|error| Exit::Usage(error.message))?;
     let resume = match args.restore {
         Some(path) => Resume::From(path),
         None if args.fresh => Resume::Fresh,
@@ -86,17 +76,9 @@ pub fn run(args: Args) -> Exit {
     if let Err(error) = ef_store::raise_descriptors() {
         tracing::warn!(%error, "the limit of open files stays as it is");
     }
-    let live = !args.quiet && std::io::stderr().is_terminal();
     let (http, insecure) = (args.http, args.insecure);
     let ports = args.listen.map(|grpc| Ports { grpc, http, insecure });
-    let ended = embedded::run_in(options, labels, ports, &sql, &mut |view| {
-        if live {
-            Live::show(view)
-        }
-    });
-    if live {
-        Live::clear();
-    }
+    let ended = live::shown(!args.quiet, |watch| embedded::run_in(options, labels, ports, &sql, watch));
     finish(ended, args.summary_json.as_deref(), args.quiet)
 }
 
@@ -109,24 +91,20 @@ pub fn start_log() {
     let _ = log.log_internal_errors(false).try_init();
 }
 
-pub fn finish(ended: Result<Ended, String>, summary_json: Option<&std::path::Path>, quiet: bool) -> Exit {
-    let ended = match ended {
-        Ok(ended) => ended,
-        Err(message) => return Exit::Failed(message),
-    };
+pub fn finish(ended: Result<Ended, String>, summary_json: Option<&std::path::Path>, quiet: bool) -> Result<(), Exit> {
+    let ended = ended.map_err(Exit::Failed)?;
     if let Some(path) = summary_json {
         let json = serde_json::to_vec_pretty(&ended.summary).expect("plain numbers and strings");
-        if let Err(error) = std::fs::write(path, json) {
-            return Exit::Failed(format!("cannot write {}: {error}", path.display()));
-        }
+        std::fs::write(path, json)
+            .map_err(|error| Exit::Failed(format!("cannot write {}: {error}", path.display())))?;
     }
     if !quiet {
         tell(&ended.summary);
     }
     match (ended.summary.status.as_str(), ended.summary.error) {
-        ("failed", error) => Exit::Failed(error.unwrap_or_else(|| "the job failed".into())),
-        ("stopped", Some(error)) => Exit::Failed(format!("stopped without a last checkpoint: {error}")),
-        ("stopped", None) => Exit::Interrupted,
-        _ => Exit::Done,
+        ("failed", error) => Err(Exit::Failed(error.unwrap_or_else(|| "the job failed".into()))),
+        ("stopped", Some(error)) => Err(Exit::Failed(format!("stopped without a last checkpoint: {error}"))),
+        ("stopped", None) => Err(Exit::Interrupted),
+        _ => Ok(()),
     }
 }

@@ -74,7 +74,7 @@ pub struct Args {
 const TEST_COMMIT_EARLY: &str = "EDGEFLOW_TEST_COMMIT_BEFORE_COMPLETION";
 const TEST_SKIP_REPLAY: &str = "EDGEFLOW_TEST_SKIP_REPLAY";
 
-pub fn run(args: Args) -> Exit {
+pub fn run(args: Args) -> Result<(), Exit> {
     let clock = Arc::new(Clock::new());
     let logs = Logs::new(clock.clone());
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| "info".into());
@@ -85,17 +85,14 @@ pub fn run(args: Args) -> Exit {
         Ok(most) => tracing::info!("{most} files and connections may be open at a time"),
         Err(error) => tracing::warn!(%error, "the limit of open files stays as it is"),
     }
-    let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return Exit::Failed(format!("cannot start the runtime: {error}")),
-    };
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    let runtime = runtime.map_err(|error| Exit::Failed(format!("cannot start the runtime: {error}")))?;
     let ended = runtime.block_on(serve(args, clock, logs));
     runtime.shutdown_timeout(Duration::from_millis(500));
-    match ended {
-        Ok(()) => Exit::Done,
-        Err(error) if error.code == Code::Invalid => Exit::Usage(error.message),
-        Err(error) => Exit::Failed(error.message),
-    }
+    ended.map_err(|error| match error.code {
+        Code::Invalid => Exit::Usage(error.message),
+        _ => Exit::Failed(error.message),
+    })
 }
 
 async fn serve(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<(), Error> {

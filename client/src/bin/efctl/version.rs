@@ -1,8 +1,8 @@
 //! `efctl version`: the version, and what this build can do.
 
-use super::Exit;
+use super::exit::{self, Exit};
 
-pub fn run() -> Exit {
+pub fn run() -> Result<(), Exit> {
     let build = if cfg!(feature = "embedded") {
         if cfg!(feature = "remote-stores") {
             "full build: embedded worker with rocksdb, onnx, functions, object stores"
@@ -14,5 +14,5 @@ pub fn run() -> Exit {
     } else {
         "client only"
     };
-    Exit::printed(&format!("efctl {} ({build})\n", env!("CARGO_PKG_VERSION")))
+    exit::print(&format!("efctl {} ({build})\n", env!("CARGO_PKG_VERSION")))
 }
