@@ -52,17 +52,9 @@ impl Manifests {
     /// Takes `jobs/<job>` of a state directory for this process. What keeps a second one out is the lock in a file
     /// system, and elsewhere the incarnation: see [`Manifests::put`].
     pub fn open(state: &Root, job: JobId) -> Result<Manifests> {
-        let root = job_root(state, &job)?;
-        let lock = match &root.local {
-            None => None,
-            Some(local) => {
-                let failed = |e| unavailable(format!("cannot use the state directory `{}`", local.display()), e);
-                ef_store::create_directory(local).map_err(failed)?;
-                Some(lock(&local.join("lock"))?)
-            }
-        };
-        let claim = Claim { lock, incarnation: Mutex::new(Incarnation(0)) };
-        Ok(Manifests { job, root, claim: Some(claim) })
+        let shared = Manifests::open_shared(state, job)?;
+        let lock = shared.root.local.as_ref().map(|local| lock(&local.join("lock"))).transpose()?;
+        Ok(Manifests { claim: Some(Claim { lock, incarnation: Mutex::new(Incarnation(0)) }), ..shared })
     }
 
     pub fn job(&self) -> &JobId {

@@ -43,14 +43,8 @@ const PLANNING: Duration = Duration::from_secs(60);
 
 /// The listener, with or without TLS.
 pub struct Door {
-    accepted: Accepted,
-    address: SocketAddr,
-}
-
-impl Door {
-    pub fn new(accepted: Accepted, address: SocketAddr) -> Door {
-        Door { accepted, address }
-    }
+    pub accepted: Accepted,
+    pub address: SocketAddr,
 }
 
 impl axum::serve::Listener for Door {

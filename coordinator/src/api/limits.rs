@@ -44,30 +44,21 @@ pub fn savepoint(given: &str) -> Result {
 }
 
 pub fn path(what: &str, given: &str) -> Result {
-    match given.len() <= PATH_BYTES_MAX {
-        true => Ok(()),
-        false => {
-            Err(Error::invalid(format!("the {what} has {} bytes; at most {PATH_BYTES_MAX} are accepted", given.len())))
-        }
-    }
+    at_most(what, given.len(), "bytes", PATH_BYTES_MAX)
 }
 
 /// One that may be left out.
 pub fn name(what: &str, given: &str) -> Result {
-    let chars = given.chars().count();
-    match chars <= NAME_CHARS_MAX {
-        true => Ok(()),
-        false => {
-            Err(Error::invalid(format!("the {what} has {chars} characters; at most {NAME_CHARS_MAX} are accepted")))
-        }
-    }
+    at_most(what, given.chars().count(), "characters", NAME_CHARS_MAX)
 }
 
 fn sql(given: &str) -> Result {
-    match given.len() <= SQL_BYTES_MAX {
+    at_most("SQL", given.len(), "bytes", SQL_BYTES_MAX)
+}
+
+fn at_most(what: &str, size: usize, unit: &str, most: usize) -> Result {
+    match size <= most {
         true => Ok(()),
-        false => {
-            Err(Error::invalid(format!("the SQL has {} bytes; at most {SQL_BYTES_MAX} are accepted", given.len())))
-        }
+        false => Err(Error::invalid(format!("the {what} has {size} {unit}; at most {most} are accepted"))),
     }
 }

@@ -73,20 +73,20 @@ fn coordinator(page: &mut Page, figures: &Figures) {
             "resident_memory_bytes",
             "gauge",
             "Memory that the coordinator holds.",
-            process.resident_bytes.map(Value::from),
+            process.resident_bytes.map(|value| value.to_string()),
         ),
         (
             "cpu_seconds_total",
             "counter",
             "Processor time that the coordinator used.",
-            process.cpu_seconds.map(Value::from),
+            process.cpu_seconds.map(|value| value.to_string()),
         ),
-        ("threads", "gauge", "Threads of the coordinator.", process.threads.map(Value::from)),
+        ("threads", "gauge", "Threads of the coordinator.", process.threads.map(|value| value.to_string())),
         (
             "open_files",
             "gauge",
             "Files and sockets that the coordinator has open.",
-            process.open_files.map(Value::from),
+            process.open_files.map(|value| value.to_string()),
         ),
     ];
     let help = "Whether connections from other machines have TLS.";
@@ -116,7 +116,7 @@ fn jobs(page: &mut Page, jobs: &[JobFigures], now_ms: u64) {
     for (state, count) in by_state {
         page.sample("edgeflow_jobs", &[("state", state)], count);
     }
-    let mut family = |name: &str, kind: &str, help: &str, value: &dyn Fn(&JobFigures) -> Option<Value>| {
+    let mut family = |name: &str, kind: &str, help: &str, value: &dyn Fn(&JobFigures) -> Option<String>| {
         let name = format!("edgeflow_job_{name}");
         page.family(&name, kind, help);
         for job in jobs {
@@ -125,35 +125,41 @@ fn jobs(page: &mut Page, jobs: &[JobFigures], now_ms: u64) {
             }
         }
     };
-    family("rows_in_total", "counter", "Rows that the sources read.", &|j| Some(j.job.rows_in.into()));
-    family("rows_out_total", "counter", "Rows that the sinks wrote.", &|j| Some(j.job.rows_out.into()));
-    family("restarts_total", "counter", "Restarts after a failure.", &|j| Some(u64::from(j.job.restarts).into()));
-    family("parallelism", "gauge", "Subtasks of the widest operator.", &|j| Some(u64::from(j.job.parallelism).into()));
+    family("rows_in_total", "counter", "Rows that the sources read.", &|j| Some(j.job.rows_in.to_string()));
+    family("rows_out_total", "counter", "Rows that the sinks wrote.", &|j| Some(j.job.rows_out.to_string()));
+    family("restarts_total", "counter", "Restarts after a failure.", &|j| Some(j.job.restarts.to_string()));
+    family("parallelism", "gauge", "Subtasks of the widest operator.", &|j| Some(j.job.parallelism.to_string()));
     family("checkpoints_completed_total", "counter", "Checkpoints that completed.", &|j| {
-        Some(j.counts.as_ref()?.completed.into())
+        Some(j.counts.as_ref()?.completed.to_string())
     });
     family("checkpoints_failed_total", "counter", "Checkpoints that failed.", &|j| {
-        Some(j.counts.as_ref()?.failed.into())
+        Some(j.counts.as_ref()?.failed.to_string())
     });
-    family("checkpoints_in_flight", "gauge", "Checkpoints under way.", &|j| Some(j.counts.as_ref()?.in_flight.into()));
+    family("checkpoints_in_flight", "gauge", "Checkpoints under way.", &|j| {
+        Some(j.counts.as_ref()?.in_flight.to_string())
+    });
     let last = |j: &JobFigures| (j.job.last_checkpoint > 0).then_some(j.job.last_checkpoint);
-    family("last_checkpoint_epoch", "gauge", "Epoch of the last completed checkpoint.", &|j| Some(last(j)?.into()));
+    family("last_checkpoint_epoch", "gauge", "Epoch of the last completed checkpoint.", &|j| {
+        Some(last(j)?.to_string())
+    });
     let age = |j: &JobFigures| {
         let last = last(j).filter(|_| j.job.ended_at_ms == 0);
         last.map(|_| seconds(now_ms.saturating_sub(j.job.last_checkpoint_at_ms)))
     };
     let help = "Time since the last completed checkpoint, of a job that has not ended.";
-    family("last_checkpoint_age_seconds", "gauge", help, &|j| Some(age(j)?.into()));
+    family("last_checkpoint_age_seconds", "gauge", help, &|j| Some(age(j)?.to_string()));
     let help = "From trigger to record of the last completed checkpoint.";
-    family("last_checkpoint_duration_seconds", "gauge", help, &|j| Some(seconds(j.last.as_ref()?.duration_ms).into()));
+    family("last_checkpoint_duration_seconds", "gauge", help, &|j| {
+        Some(seconds(j.last.as_ref()?.duration_ms).to_string())
+    });
     let help = "Size of the last completed checkpoint, with all that it reuses.";
-    family("last_checkpoint_size_bytes", "gauge", help, &|j| Some(j.last.as_ref()?.bytes.into()));
+    family("last_checkpoint_size_bytes", "gauge", help, &|j| Some(j.last.as_ref()?.bytes.to_string()));
     let help = "What the last completed checkpoint had to upload.";
-    family("last_checkpoint_new_bytes", "gauge", help, &|j| Some(j.last.as_ref()?.new_bytes.into()));
+    family("last_checkpoint_new_bytes", "gauge", help, &|j| Some(j.last.as_ref()?.new_bytes.to_string()));
     let help = "How far event time is behind the clock; none while all tables rest.";
     family("event_time_lag_seconds", "gauge", help, &|j| {
         let lag_ms = (now_ms as i64).saturating_sub(j.job.event_time_ms?);
-        Some(seconds(lag_ms.max(0) as u64).into())
+        Some(seconds(lag_ms.max(0) as u64).to_string())
     });
     checkpoint_parts(page, jobs);
     standstills(page, jobs);
@@ -178,16 +184,16 @@ fn checkpoint_parts(page: &mut Page, jobs: &[JobFigures]) {
     }
 }
 
-fn value(counter: Counter, counts: &Counts) -> Value {
+fn value(counter: Counter, counts: &Counts) -> String {
     match counter.unit() {
-        Unit::Milliseconds => seconds(counts[counter]).into(),
-        _ => counts[counter].into(),
+        Unit::Milliseconds => seconds(counts[counter]).to_string(),
+        _ => counts[counter].to_string(),
     }
 }
 
 /// What passes through each operator and what it holds, and what the threads of tasks do with their time.
 fn operators(page: &mut Page, jobs: &[JobFigures], now_ms: u64) {
-    let mut family = |name: &str, kind: &str, help: &str, value: &dyn Fn(&OperatorStatus) -> Option<Value>| {
+    let mut family = |name: &str, kind: &str, help: &str, value: &dyn Fn(&OperatorStatus) -> Option<String>| {
         page.family(name, kind, help);
         for JobFigures { job, operators, .. } in jobs {
             for operator in operators {
@@ -206,12 +212,12 @@ fn operators(page: &mut Page, jobs: &[JobFigures], now_ms: u64) {
         });
     }
     let help = "What the last completed checkpoint holds of the operator.";
-    family("edgeflow_operator_state_bytes", "gauge", help, &|operator| Some(operator.state_bytes.into()));
+    family("edgeflow_operator_state_bytes", "gauge", help, &|operator| Some(operator.state_bytes.to_string()));
     let help = "How far event time of the operator is behind the clock.";
     family("edgeflow_operator_event_time_lag_seconds", "gauge", help, &|operator| {
         // The ends of time: before the first watermark, and after the last row.
         let watermark = operator.watermark_ms.filter(|watermark| !matches!(*watermark, i64::MIN | i64::MAX))?;
-        Some(seconds((now_ms as i64).saturating_sub(watermark).max(0) as u64).into())
+        Some(seconds((now_ms as i64).saturating_sub(watermark).max(0) as u64).to_string())
     });
 }
 
@@ -267,7 +273,7 @@ fn workers(page: &mut Page, workers: &[Worker]) {
     for (tier, (_, free)) in &slots {
         page.sample("edgeflow_slots_free", &[("tier", tier)], free);
     }
-    let mut family = |name: &str, help: &str, value: &dyn Fn(&Worker) -> Value| {
+    let mut family = |name: &str, help: &str, value: &dyn Fn(&Worker) -> String| {
         let name = format!("edgeflow_worker_{name}");
         page.family(&name, "gauge", help);
         for worker in workers {
@@ -278,18 +284,22 @@ fn workers(page: &mut Page, workers: &[Worker]) {
             );
         }
     };
-    family("up", "1 for a worker that is ready, 0 for one that is lost.", &|w| u64::from(w.state == "READY").into());
-    family("cordoned", "1 for a worker that takes no more tasks.", &|w| u64::from(w.cordoned).into());
-    family("slots", "Slots of the worker.", &|w| u64::from(w.slots).into());
-    family("slots_free", "Slots of the worker that no job takes.", &|w| u64::from(w.slots_free).into());
-    family("tasks", "Subtasks that the worker runs.", &|w| u64::from(w.tasks).into());
-    family("memory_bytes", "Memory that the worker offers to tasks.", &|w| w.memory_bytes.into());
-    family("resident_memory_bytes", "Memory that the worker holds.", &|w| w.resident_bytes.into());
-    family("cpu_cores", "Processor cores that the worker keeps busy.", &|w| (f64::from(w.cpu_millis) / 1000.0).into());
+    family("up", "1 for a worker that is ready, 0 for one that is lost.", &|w| {
+        u64::from(w.state == "READY").to_string()
+    });
+    family("cordoned", "1 for a worker that takes no more tasks.", &|w| u64::from(w.cordoned).to_string());
+    family("slots", "Slots of the worker.", &|w| w.slots.to_string());
+    family("slots_free", "Slots of the worker that no job takes.", &|w| w.slots_free.to_string());
+    family("tasks", "Subtasks that the worker runs.", &|w| w.tasks.to_string());
+    family("memory_bytes", "Memory that the worker offers to tasks.", &|w| w.memory_bytes.to_string());
+    family("resident_memory_bytes", "Memory that the worker holds.", &|w| w.resident_bytes.to_string());
+    family("cpu_cores", "Processor cores that the worker keeps busy.", &|w| {
+        (f64::from(w.cpu_millis) / 1000.0).to_string()
+    });
 }
 
 fn sites(page: &mut Page, sites: &[Site], now_ms: u64) {
-    let mut family = |name: &str, help: &str, value: &dyn Fn(&Site) -> Value| {
+    let mut family = |name: &str, help: &str, value: &dyn Fn(&Site) -> String| {
         let name = format!("edgeflow_site_{name}");
         page.family(&name, "gauge", help);
         for site in sites {
@@ -298,21 +308,21 @@ fn sites(page: &mut Page, sites: &[Site], now_ms: u64) {
     };
     let backlogs = |site: &Site| -> Vec<Backlog> { site.jobs.iter().filter_map(|job| job.backlog).collect() };
     family("up", "1 for a site that is connected, 0 for one that is away.", &|s| {
-        u64::from(s.state == "CONNECTED").into()
+        u64::from(s.state == "CONNECTED").to_string()
     });
     let help = "Rows that wait at the site for this place, as it said last.";
-    family("backlog_rows", help, &|s| backlogs(s).iter().map(|backlog| backlog.rows).sum::<u64>().into());
+    family("backlog_rows", help, &|s| backlogs(s).iter().map(|backlog| backlog.rows).sum::<u64>().to_string());
     let help = "Bytes of the rows that wait at the site.";
-    family("backlog_bytes", help, &|s| backlogs(s).iter().map(|backlog| backlog.bytes).sum::<u64>().into());
+    family("backlog_bytes", help, &|s| backlogs(s).iter().map(|backlog| backlog.bytes).sum::<u64>().to_string());
     family("backlog_age_seconds", "How long the oldest row has waited at the site.", &|s| {
         let oldest = backlogs(s).iter().map(|backlog| backlog.since_ms).filter(|since_ms| *since_ms > 0).min();
-        oldest.map_or(0.0, |since_ms| seconds(now_ms.saturating_sub(since_ms))).into()
+        oldest.map_or(0.0, |since_ms| seconds(now_ms.saturating_sub(since_ms))).to_string()
     });
     for counter in Counter::ALL.into_iter().filter(|counter| counter.is_told()) {
         let help = format!("{} At the site.", counter.help());
-        family(counter.name(), &help, &|s| s.jobs.iter().map(|job| job.lost()[counter]).sum::<u64>().into());
+        family(counter.name(), &help, &|s| s.jobs.iter().map(|job| job.lost()[counter]).sum::<u64>().to_string());
     }
-    family("free_bytes", "Room on the disk of the site, as it said last.", &|s| s.free_bytes.into());
+    family("free_bytes", "Room on the disk of the site, as it said last.", &|s| s.free_bytes.to_string());
     let name = "edgeflow_site_waiting";
     page.family(name, "gauge", "1 while a job of a connected site makes no progress for this reason, else 0.");
     for site in sites {
@@ -325,34 +335,6 @@ fn sites(page: &mut Page, sites: &[Site], now_ms: u64) {
 
 fn seconds(ms: u64) -> f64 {
     ms as f64 / 1000.0
-}
-
-/// A whole number stays one: a float has no room for every u64.
-#[derive(Clone, Copy, Debug)]
-enum Value {
-    Whole(u64),
-    Float(f64),
-}
-
-impl From<u64> for Value {
-    fn from(value: u64) -> Value {
-        Value::Whole(value)
-    }
-}
-
-impl From<f64> for Value {
-    fn from(value: f64) -> Value {
-        Value::Float(value)
-    }
-}
-
-impl Display for Value {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Value::Whole(value) => value.fmt(f),
-            Value::Float(value) => value.fmt(f),
-        }
-    }
 }
 
 #[derive(Debug, Default)]

@@ -181,7 +181,7 @@ pub async fn serve(
         servers.spawn(async move { server.await.map_err(|e| gone("local", &e)) });
     }
     let (address, gate, tls) = guarded(&http, Protocol::Http)?;
-    let door = http::Door::new(accept(TcpIncoming::from(http), tls), address);
+    let door = http::Door { accepted: accept(TcpIncoming::from(http), tls), address };
     let pages = router(gate, &rim).into_make_service_with_connect_info::<http::Origin>();
     let http = axum::serve(door, pages).with_graceful_shutdown(closed(closing)).into_future();
     servers.spawn(async move { http.await.map_err(|e| gone("HTTP", &e)) });

@@ -212,10 +212,12 @@ pub async fn submit(
     }
     let Lost { mapping, at_sites, .. } = lost;
     let shown = if dry_run { String::new() } else { job.0.clone() };
+    // A dry run shows the plans of the sites, too.
+    let shown_part = part.as_ref().filter(|_| dry_run);
     let response = Response::Submit(SubmitResponse {
         job: shown,
         name: planned.name.clone(),
-        plan: shown_plan(&text, &options, &planned, part.as_ref(), division.as_ref(), dry_run).await?,
+        plan: places::show(&text, &options, &planned, shown_part, division.as_ref(), "text").await?,
         mapping,
         at_sites,
         notices,
@@ -268,18 +270,6 @@ impl Lost {
             None => error,
         }
     }
-}
-
-/// The plan in a submission's answer; a dry run shows those of the sites, too.
-async fn shown_plan(
-    text: &Source,
-    options: &PlanOptions,
-    here: &Plan,
-    part: Option<&Part>,
-    division: Option<&Division>,
-    dry_run: bool,
-) -> Result<String> {
-    places::show(text, options, here, part.filter(|_| dry_run), division, "text").await
 }
 
 fn check_length(what: &str, bytes: usize, most: usize) -> Result<()> {
@@ -401,7 +391,8 @@ pub async fn replace(
     }
     let encoded = plan.encode();
     check_length("plan", encoded.len(), PLAN_BYTES_MAX)?;
-    let shown = shown_plan(&text, &options, &plan, part.as_ref(), division.as_ref(), dry_run).await?;
+    let shown_part = part.as_ref().filter(|_| dry_run);
+    let shown = places::show(&text, &options, &plan, shown_part, division.as_ref(), "text").await?;
     let (name, overrides, Source { sql, vars, models, .. }) = (job.name, options.overrides, text);
     let Lost { mapping, at_sites, .. } = lost;
     let job_id = job.id.0.clone();

@@ -62,15 +62,11 @@ pub fn check(manifest: &Manifest, plan: &Plan, allow_non_restored: bool) -> Resu
         return Ok(());
     }
     check_updates(manifest, plan, ANEW)?;
-    let lost: Vec<String> = lost(manifest, plan).map(|old| format!("`{}` ({})", old.name, old.id)).collect();
-    if lost.is_empty() {
-        return Ok(());
-    }
+    let Some(lost) = lost_names(manifest, plan) else { return Ok(()) };
     Err(Error::invalid(format!(
         "the savepoint of epoch {} holds state of operators that the job does not have: {}; submit the SQL it was \
          taken with, or leave that state behind with --allow-non-restored-state",
-        manifest.epoch,
-        lost.join(", ")
+        manifest.epoch, lost
     )))
 }
 
@@ -127,6 +123,12 @@ pub fn half_read(manifest: &Manifest, plan: &Plan) -> Vec<String> {
 pub(super) fn lost<'a>(manifest: &'a Manifest, plan: &Plan) -> impl Iterator<Item = &'a OperatorState> {
     let places = places(manifest, plan);
     manifest.operators.iter().filter(move |old| has_state(old) && !places.contains_key(&old.id))
+}
+
+/// The same for a message. None: nothing is lost.
+pub(super) fn lost_names(manifest: &Manifest, plan: &Plan) -> Option<String> {
+    let names: Vec<String> = lost(manifest, plan).map(|old| format!("`{}` ({})", old.name, old.id)).collect();
+    (!names.is_empty()).then(|| names.join(", "))
 }
 
 fn has_state(operator: &OperatorState) -> bool {

@@ -15,15 +15,10 @@ pub fn check(manifest: &Manifest, plan: &Plan) -> Result<()> {
         )));
     }
     fit::check_updates(manifest, plan, "start without any state with --fresh")?;
-    let lost: Vec<String> =
-        fit::lost(manifest, plan).map(|operator| format!("`{}` ({})", operator.name, operator.id)).collect();
-    if lost.is_empty() {
-        return Ok(());
-    }
+    let Some(lost) = fit::lost_names(manifest, plan) else { return Ok(()) };
     Err(Error::invalid(format!(
         "checkpoint {} holds state of operators that the SQL no longer has: {}; run the SQL it was taken with, or start without it with --fresh",
-        manifest.epoch,
-        lost.join(", ")
+        manifest.epoch, lost
     )))
 }
 

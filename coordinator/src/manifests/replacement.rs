@@ -14,15 +14,11 @@ pub fn check_state(manifest: &Manifest, plan: &Plan, lets_state_go: bool) -> Res
         return Ok(());
     }
     fit::check_updates(manifest, plan, fit::ANEW)?;
-    let lost: Vec<String> = fit::lost(manifest, plan).map(|old| format!("`{}` ({})", old.name, old.id)).collect();
-    if lost.is_empty() {
-        return Ok(());
-    }
+    let Some(lost) = fit::lost_names(manifest, plan) else { return Ok(()) };
     Err(Error::invalid(format!(
         "checkpoint {} holds state of operators that the new text does not have: {}; keep that part of the text \
          as it was, or leave that state behind with --allow-non-restored-state",
-        manifest.epoch,
-        lost.join(", ")
+        manifest.epoch, lost
     )))
 }
 

@@ -6,9 +6,8 @@
 //! delete what the new one needs.
 
 use super::gc::{self, Garbage};
-use super::{Manifests, Result, job_root};
+use super::{Manifests, Result, job_root, unavailable};
 use ef_proto::checkpoint::{Manifest, path};
-use ef_proto::error::{Code, Error};
 use ef_proto::ids::{Epoch, JobId};
 use ef_store::Root;
 
@@ -17,10 +16,8 @@ impl Manifests {
     pub fn open_shared(state: &Root, job: JobId) -> Result<Manifests> {
         let root = job_root(state, &job)?;
         if let Some(local) = &root.local {
-            ef_store::create_directory(local).map_err(|e| {
-                let message = format!("cannot use the state directory `{}`: {e}", local.display());
-                Error::new(Code::Unavailable, message)
-            })?;
+            let failed = |e| unavailable(format!("cannot use the state directory `{}`", local.display()), e);
+            ef_store::create_directory(local).map_err(failed)?;
         }
         Ok(Manifests { job, root, claim: None })
     }
@@ -50,6 +47,7 @@ impl Manifests {
 mod tests {
     use super::*;
     use crate::manifests::tests::{file, job, manifest, upload};
+    use ef_proto::error::Code;
     use ef_store::{Location, Options, Patience};
 
     async fn state(location: &Location) -> Root {

@@ -143,25 +143,16 @@ impl Meta {
                 let Some(job) = self.running(&job) else { return };
                 let change = Change { plan, parallelism, overrides, text: text.map(|text| *text) };
                 job.pend(at_ms, Pending { regions, rescale: Some(change), message });
-                if job.stopping.is_some() {
-                    job.give_up(at_ms, "the job is to stop");
-                }
             }
             Command::Move { job, at_ms, regions, reason } => {
                 let Some(job) = self.running(&job) else { return };
                 job.pend(at_ms, Pending { regions, rescale: None, message: reason });
-                if job.stopping.is_some() {
-                    job.give_up(at_ms, "the job is to stop");
-                }
             }
             Command::Hold { job, at_ms, regions } => {
                 let Some(job) = self.running(&job) else { return };
                 job.parts = Parts::Held;
                 let message = "stopped with the job above, which has a savepoint".into();
                 job.pend(at_ms, Pending { regions, rescale: None, message });
-                if job.stopping.is_some() {
-                    job.give_up(at_ms, "the job is to stop");
-                }
             }
             Command::Resume { job, at_ms } => {
                 let Some(job) = self.running(&job) else { return };

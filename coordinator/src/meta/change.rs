@@ -86,21 +86,23 @@ impl Job {
     }
 
     /// Beside what waits already: a job that is rescaled may be moved as well. The later plan counts.
+    /// A job that is to stop gives all of it up at once.
     pub fn pend(&mut self, at_ms: u64, more: Pending) {
         if let Some(text) = more.text() {
             self.replacement = Some(Replacement { revision: text.revision, stage: Stage::Waiting });
         }
         self.event(at_ms, more.kind(), format!("{}; after the next checkpoint", more.message));
-        let Some(pending) = &mut self.pending else {
+        if let Some(pending) = &mut self.pending {
+            pending.regions.extend(more.regions);
+            pending.regions.sort_unstable();
+            pending.regions.dedup();
+            pending.message = format!("{}, and {}", pending.message, more.message);
+            pending.rescale = more.rescale.or(pending.rescale.take());
+        } else {
             self.pending = Some(more);
-            return;
-        };
-        pending.regions.extend(more.regions);
-        pending.regions.sort_unstable();
-        pending.regions.dedup();
-        pending.message = format!("{}, and {}", pending.message, more.message);
-        if more.rescale.is_some() {
-            pending.rescale = more.rescale;
+        }
+        if self.stopping.is_some() {
+            self.give_up(at_ms, "the job is to stop");
         }
     }
 

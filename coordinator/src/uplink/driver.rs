@@ -83,7 +83,7 @@ fn load(path: &Path) -> Wanted {
 }
 
 async fn ask(action: Action, handle: Handle, path: PathBuf) -> Result<Answer, Error> {
-    let other = |_| Error::new(Code::Internal, "the leader has answered another question");
+    let other = || Error::new(Code::Internal, "the leader has answered another question");
     match action {
         Action::Keep(wanted) => {
             let text = serde_json::to_string(&wanted).expect("plain data");
@@ -93,31 +93,22 @@ async fn ask(action: Action, handle: Handle, path: PathBuf) -> Result<Answer, Er
             Ok(Answer::Kept)
         }
         Action::ListJobs => {
-            let jobs = match handle.call(Request::ListJobs).await? {
-                Response::Jobs(jobs) => jobs.jobs,
-                answer => return Err(other(answer)),
-            };
-            let backlogs = match handle.call(Request::Backlogs).await? {
-                Response::Backlogs(backlogs) => backlogs,
-                answer => return Err(other(answer)),
-            };
-            let sites = match handle.call(Request::ListSites).await? {
-                Response::Sites(sites) => sites,
-                answer => return Err(other(answer)),
-            };
+            let Response::Jobs(jobs) = handle.call(Request::ListJobs).await? else { return Err(other()) };
+            let Response::Backlogs(backlogs) = handle.call(Request::Backlogs).await? else { return Err(other()) };
+            let Response::Sites(sites) = handle.call(Request::ListSites).await? else { return Err(other()) };
             let deleted = sites.deleted;
             let (mut tiers, mut below) = (BTreeSet::new(), Vec::new());
             for Site { name, tier, labels, tiers: more, below: deeper, .. } in sites.sites {
                 tiers.extend(more.into_iter().chain([tier.clone()]));
                 below.extend([SiteBelow { name, tier, labels }].into_iter().chain(deeper));
             }
-            Ok(Answer::Jobs(jobs, Standing { backlogs, tiers: tiers.into_iter().collect(), deleted, below }))
+            Ok(Answer::Jobs(jobs.jobs, Standing { backlogs, tiers: tiers.into_iter().collect(), deleted, below }))
         }
         Action::Submit(request) => {
             let (name, submitted) = (request.name.clone(), handle.call(Request::Submit(request)).await);
             match submitted.inspect_err(|error| tracing::warn!(%error, "job `{name}` from above does not start"))? {
                 Response::Submit(taken) => Ok(Answer::Submitted(taken.job, taken.revision)),
-                answer => Err(other(answer)),
+                _ => Err(other()),
             }
         }
         Action::Cancel(job) => {

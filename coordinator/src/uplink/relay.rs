@@ -11,6 +11,7 @@ use crate::meta::access::member_id;
 use crate::security::Security;
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
 use ef_proto::error::{Code, Error, causes};
+use ef_proto::place::is_within;
 use ef_proto::wire::generated::bridge::bridge_client::BridgeClient;
 use ef_proto::wire::generated::bridge::up::Body;
 use ef_proto::wire::generated::bridge::{Down, Hello, Up, bridge_server};
@@ -189,9 +190,11 @@ fn check(message: &Up, stream: &str, caller: Option<&Caller>) -> Result<(), Stat
         return Err(Status::invalid_argument("another stream needs another call"));
     }
     let Some(Caller { right: Right::Member(Role::Site), name, .. }) = caller else { return Ok(()) };
-    match hello.site.strip_prefix(name.as_str()) {
-        Some(below) if below.is_empty() || below.starts_with('/') => Ok(()),
-        _ => Err(Status::permission_denied(format!("the site `{name}` does not speak for the site `{}`", hello.site))),
+    match is_within(&hello.site, name) {
+        true => Ok(()),
+        false => {
+            Err(Status::permission_denied(format!("the site `{name}` does not speak for the site `{}`", hello.site)))
+        }
     }
 }
 

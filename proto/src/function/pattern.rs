@@ -60,30 +60,23 @@ pub fn translated(pattern: &str) -> Result<String, String> {
 impl Writer<'_> {
     fn sign(&mut self, c: char) -> Result<(), String> {
         match c {
-            '\\' => self.escape(false),
-            '[' => self.class(1),
-            '(' => self.open(),
+            '\\' => self.escape(false)?,
+            '[' => self.class(1)?,
+            '(' => self.open()?,
             ')' => {
                 if let Some(flags) = self.outside.pop() {
                     self.flags = flags;
                 }
                 self.out.push(')');
-                Ok(())
             }
-            '.' if self.flags.dot_takes_all => self.put(r"(?s:.)"),
-            '.' => self.put(&format!("[^{LINE_ENDS}]")),
-            '$' if self.flags.lines => self.put(&format!(r"(?=[{LINE_ENDS}]|\z)")),
-            '$' => self.put(END),
-            '^' if self.flags.lines => self.put(r"(?m:^)"),
-            '#' if self.flags.comments => {
-                while self.rest.next_if(|c| *c != '\n').is_some() {}
-                Ok(())
-            }
-            c if self.flags.comments && c.is_ascii_whitespace() => Ok(()),
-            '^' | '|' | '*' | '+' | '?' => {
-                self.out.push(c);
-                Ok(())
-            }
+            '.' if self.flags.dot_takes_all => self.out.push_str(r"(?s:.)"),
+            '.' => self.out.push_str(&format!("[^{LINE_ENDS}]")),
+            '$' if self.flags.lines => self.out.push_str(&format!(r"(?=[{LINE_ENDS}]|\z)")),
+            '$' => self.out.push_str(END),
+            '^' if self.flags.lines => self.out.push_str(r"(?m:^)"),
+            '#' if self.flags.comments => while self.rest.next_if(|c| *c != '\n').is_some() {},
+            c if self.flags.comments && c.is_ascii_whitespace() => {}
+            '^' | '|' | '*' | '+' | '?' => self.out.push(c),
             '{' => {
                 self.out.push('{');
                 while let Some(c) = self.rest.next_if(|c| matches!(c, '0'..='9' | ',' | '}')) {
@@ -92,13 +85,10 @@ impl Writer<'_> {
                         break;
                     }
                 }
-                Ok(())
             }
-            c => {
-                self.letter(c);
-                Ok(())
-            }
+            c => self.letter(c),
         }
+        Ok(())
     }
 
     fn put(&mut self, text: &str) -> Result<(), String> {

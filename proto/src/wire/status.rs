@@ -95,10 +95,7 @@ fn shortened(message: &str) -> String {
     if message.len() <= MESSAGE_BYTES_MAX {
         return message.to_string();
     }
-    let mut end = MESSAGE_BYTES_MAX - CUT.len();
-    while !message.is_char_boundary(end) {
-        end -= 1;
-    }
+    let end = message.floor_char_boundary(MESSAGE_BYTES_MAX - CUT.len());
     format!("{}{CUT}", &message[..end])
 }
 

@@ -62,16 +62,9 @@ impl Core {
         }
         let savepoints = std::mem::take(&mut run.savepoints);
         let phase = CheckpointPhase::AwaitsEpoch;
-        run.in_flight = Some(InFlight { epoch, cause, triggered_at_ms: now, savepoints, phase });
-        run.remember(CheckpointView {
-            epoch,
-            cause,
-            triggered_at_ms: now,
-            duration_ms: 0,
-            bytes: 0,
-            new_bytes: 0,
-            result: None,
-        });
+        let in_flight = InFlight { epoch, cause, triggered_at_ms: now, savepoints, phase };
+        run.remember(in_flight.view(now, None));
+        run.in_flight = Some(in_flight);
         let Some(meta) = self.meta.jobs.get(job) else { return };
         // After the last checkpoint there is nothing to deploy anew.
         if meta.pending.is_some() && run.change == ChangePhase::None && cause != Cause::Terminal {
@@ -198,15 +191,7 @@ impl Core {
         let Some(run) = self.runs.get_mut(job) else { return };
         let Some(in_flight) = run.in_flight.take_if(|in_flight| in_flight.epoch == epoch) else { return };
         run.failed += 1;
-        run.remember(CheckpointView {
-            epoch,
-            cause: in_flight.cause,
-            triggered_at_ms: in_flight.triggered_at_ms,
-            duration_ms: now.saturating_sub(in_flight.triggered_at_ms),
-            bytes: 0,
-            new_bytes: 0,
-            result: Some(Err(reason.clone())),
-        });
+        run.remember(in_flight.view(now, Some(Err(reason.clone()))));
         let gives_up = run.change == ChangePhase::AwaitsCheckpoint(epoch);
         if gives_up {
             run.change = ChangePhase::None;

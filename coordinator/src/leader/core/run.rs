@@ -149,6 +149,15 @@ pub struct InFlight {
     pub phase: CheckpointPhase,
 }
 
+impl InFlight {
+    /// As the history shows it while it has stored nothing.
+    pub fn view(&self, now: u64, result: Option<Result<(), String>>) -> CheckpointView {
+        let InFlight { epoch, cause, triggered_at_ms, .. } = *self;
+        let duration_ms = now.saturating_sub(triggered_at_ms);
+        CheckpointView { epoch, cause, triggered_at_ms, duration_ms, bytes: 0, new_bytes: 0, result }
+    }
+}
+
 pub enum CheckpointPhase {
     /// The log has not reserved the epoch yet: no worker knows of the checkpoint.
     AwaitsEpoch,

@@ -113,14 +113,17 @@ impl Core {
         there.map(view).collect()
     }
 
+    fn turn_away(&mut self, worker: WorkerId, session: SessionId, term: u64, error: Error) {
+        let order = ef_proto::rpc::Order { term, body: OrderBody::Refused(error) };
+        self.out.push(Effect::Send { worker, session, order });
+        self.out.push(Effect::Close { session });
+    }
+
     pub(super) fn connected(&mut self, session: SessionId, hello: Hello, now: u64) {
         let id = hello.worker.clone();
         let Some(term) = self.term() else { return };
         if let Err(error) = self.check_member(&hello) {
-            let order = ef_proto::rpc::Order { term, body: OrderBody::Refused(error) };
-            self.out.push(Effect::Send { worker: id, session, order });
-            self.out.push(Effect::Close { session });
-            return;
+            return self.turn_away(id, session, term, error);
         }
         if hello.term > term {
             // This coordinator was restored from a backup. The worker connects again, and gets a higher term then.
@@ -136,11 +139,7 @@ impl Core {
                 && now < worker.seen_ms + self.config.heartbeat_timeout_ms
             {
                 let message = format!("another worker with the id `{id}` is connected; each needs an id of its own");
-                let body = OrderBody::Refused(Error::new(Code::Conflict, message));
-                let order = ef_proto::rpc::Order { term, body };
-                self.out.push(Effect::Send { worker: id, session, order });
-                self.out.push(Effect::Close { session });
-                return;
+                return self.turn_away(id, session, term, Error::new(Code::Conflict, message));
             }
             // The same process has a new stream, so the old one is dead.
             self.out.push(Effect::Close { session: old });
