@@ -33,7 +33,7 @@ pub fn written(ty: &DataType, digits: Option<u8>, at: Span) -> SqlType {
 
 const DIGITS: &str = "digits ";
 
-/// The fractional digits that [`written_with`] has stored in the type.
+/// The fractional digits that [`written`] has stored in the type.
 pub fn digits(ty: &SqlType) -> Option<u8> {
     let SqlType::Custom(_, args) = ty else { return None };
     args.last()?.strip_prefix(DIGITS)?.parse().ok()
