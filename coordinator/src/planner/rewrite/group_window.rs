@@ -6,7 +6,7 @@ use crate::planner::text::build::{arguments, call};
 use crate::planner::text::error::PlannerError;
 use crate::planner::text::token::unsupported;
 use datafusion_sql::sqlparser::ast::{
-    Expr, GroupByExpr, Ident, ObjectNamePart, Select, Spanned, TableAlias, TableFactor, VisitMut, visit_expressions_mut,
+    Expr, GroupByExpr, Ident, ObjectNamePart, Select, Spanned, TableAlias, TableFactor, visit_expressions_mut,
 };
 use std::ops::ControlFlow;
 

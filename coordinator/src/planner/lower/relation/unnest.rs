@@ -4,7 +4,6 @@ use super::rel::Rel;
 use super::{Lowering, fields};
 use crate::planner::logical::unnest::UnnestNode;
 use crate::planner::text::error::PlannerError;
-use ef_proto::expr::Expr;
 use ef_proto::plan::{OperatorKind, Unnest};
 use ef_proto::schema::Schema;
 
