@@ -1,10 +1,11 @@
 //! What users stored with earlier releases opens whole, and the jobs go on: state directories of `efctl run`, a cluster's
-//! data, its savepoint, the data of a cloud and its site. The samples lie in `../shared/compat`, a folder a release.
+//! data, its savepoint, the data of a cloud and its site. The samples lie in `../shared/compat`, a folder a release, and in
+//! `released/`.
 
 use ef_tests::cluster::{Cluster, Options};
 use ef_tests::ctl::{Ctl, newest_savepoint};
 use ef_tests::process::{Host, Process, binary};
-use ef_tests::table::objects;
+use ef_tests::table::{Object, add_up, json, objects};
 use ef_tests::wait::PATIENCE;
 use ef_tests::{Run, shared};
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,7 +83,7 @@ fn state_of_every_operator_goes_on_to_the_recorded_rows() {
     const TABLES: [&str; 7] = ["interval", "over", "pattern", "session", "top", "version", "window"];
     let expected = lines(&shared::text(&samples.join("expected.ndjson.gz")));
     let counts = |text: &str| -> BTreeMap<u64, (u64, u64)> {
-        let number = |row: &ef_tests::table::Object, column: &str| row[column].as_u64().expect("a number");
+        let number = |row: &Object, column: &str| row[column].as_u64().expect("a number");
         let mut counts = BTreeMap::new();
         for row in objects(text) {
             let row = row.get("data").and_then(|data| data.as_object()).unwrap_or(&row);
@@ -104,6 +105,38 @@ fn state_of_every_operator_goes_on_to_the_recorded_rows() {
         let out = work.path().join(&out);
         assert_whole(backend, &rows_of(&out, &TABLES), &expected);
         assert_eq!(counts(&ef_tests::rows::directory(&out.join("group"))), expected_counts, "{backend}");
+    }
+}
+
+/// The table that the changes in a directory add up to. Files of different runs are in no order, so insertions count first.
+fn added_up(directory: &Path) -> Vec<Object> {
+    let change = |line: Object| {
+        let (kind, row) = (line["op"].as_str().expect("a kind"), line["data"].as_object().expect("a row"));
+        (kind.to_owned(), row.clone())
+    };
+    let mut changes: Vec<_> = objects(&ef_tests::rows::directory(directory)).into_iter().map(change).collect();
+    changes.sort_by_key(|(kind, _)| kind.starts_with('-'));
+    add_up(changes).unwrap_or_else(|what| panic!("{}: {what}", directory.display()))
+}
+
+#[test]
+fn state_of_changing_results_goes_on_to_the_tables_of_a_whole_run() {
+    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("released");
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let work = work.path();
+    unpack(&released.join("changing-results.tar.gz"), work);
+    std::fs::copy(released.join("changing-results.sql"), work.join("job.sql")).expect("writable");
+    for (backend, parallelism) in [("memory", "2"), ("rocksdb", "3")] {
+        let (out, state) = (format!("out-{backend}"), format!("state-{backend}"));
+        let run = Run::new(work, &["run", "job.sql", "--state-dir", &state, "-p", parallelism]);
+        let run = run.args(&["--summary-json", "summary.json", "-D", &format!("backend={backend}")]);
+        run.args(&["-D", &format!("out={out}")]).done().success();
+        assert!(json(&work.join("summary.json"))["restored_epoch"].is_u64(), "{backend}: the job has begun anew");
+        for table in ["join", "top", "last", "sizes", "windows", "halls"] {
+            let expected = added_up(&work.join("whole").join(table));
+            assert!(!expected.is_empty(), "{table}");
+            assert_eq!(added_up(&work.join(&out).join(table)), expected, "{backend}: {table}");
+        }
     }
 }
 

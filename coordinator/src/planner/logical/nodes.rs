@@ -8,7 +8,7 @@ use crate::planner::text::error::Span;
 use arrow_schema::Field as ArrowField;
 use datafusion_common::{Column, DFSchema, DFSchemaRef, DataFusionError, Result};
 use datafusion_expr::{Expr, InvariantLevel, LogicalPlan, UserDefinedLogicalNodeCore};
-use ef_proto::plan::{Model, OperatorKind, Predict, Window};
+use ef_proto::plan::{Model, OperatorKind, Predict, Window, bound_types};
 use ef_proto::schema::{DataType, Field};
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
@@ -35,7 +35,7 @@ impl TimeAttribute {
 
 /// `TABLE(TUMBLE|HOP|CUMULATE|SESSION(…))`: the input's columns, then `window_start`, `window_end`, `window_time`.
 /// A name that the input already has gets the suffix 0.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct WindowTvf {
     pub input: Arc<LogicalPlan>,
     pub window: Window,
@@ -47,14 +47,6 @@ pub struct WindowTvf {
     pub span: Span,
     /// The time zone whose clocks windows over TIMESTAMP_LTZ follow. None: UTC.
     pub zone: Option<String>,
-}
-
-/// The types of [`WINDOW_COLUMNS`] for a time attribute of type `ty`. In a zone's time the bounds are what its clocks show,
-/// as in Flink.
-pub fn window_types(ty: &DataType, local: bool) -> [DataType; 3] {
-    let wall = DataType::Timestamp(ef_proto::schema::Unit::Milli);
-    let bound = if local { wall } else { ty.clone() };
-    [bound.clone(), bound, ty.clone()]
 }
 
 /// Names of the window columns, which follow the columns of the input.
@@ -70,15 +62,15 @@ impl WindowTvf {
         zone: Option<String>,
     ) -> Result<WindowTvf> {
         let at = input.schema().index_of_column(time.column())?;
-        let ty = DataType::from_arrow(input.schema().field(at).data_type());
-        // Windows are counted in milliseconds, whatever the resolution of the time column.
-        let ty = match ty {
-            Some(DataType::Timestamp(_)) => DataType::Timestamp(ef_proto::schema::Unit::Milli),
-            Some(DataType::TimestampLtz(_)) => DataType::TimestampLtz(ef_proto::schema::Unit::Milli),
+        let ltz = match DataType::from_arrow(input.schema().field(at).data_type()) {
+            Some(DataType::Timestamp(_)) => false,
+            Some(DataType::TimestampLtz(_)) => true,
             _ => return Err(DataFusionError::Plan(format!("`{}` is not a timestamp", time.column().name))),
         };
-        let zone = zone.filter(|_| matches!(ty, DataType::TimestampLtz(_)));
-        let types = window_types(&ty, zone.is_some());
+        let zone = zone.filter(|_| ltz);
+        // Windows are counted in milliseconds, whatever the resolution of the time column. In a zone's time the bounds are
+        // what its clocks show, as in Flink.
+        let types = bound_types(ltz, zone.is_some());
         let added = WINDOW_COLUMNS.iter().zip(types).map(|(name, ty)| ArrowField::new(*name, ty.to_arrow(), false));
         let schema = append(input.schema(), added.collect())?;
         Ok(WindowTvf { input: Arc::new(input), window, time, partition_by, schema, span, zone })
@@ -159,16 +151,6 @@ impl UserDefinedLogicalNodeCore for WindowTvf {
         let mut needed = self.partition_indices().ok()?;
         needed.push(self.time_index().ok()?);
         Some(vec![below(output_columns, needed, self.window_start_index())])
-    }
-}
-
-impl Hash for WindowTvf {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.input.hash(state);
-        format!("{:?}", self.window).hash(state);
-        self.time.hash(state);
-        self.partition_by.hash(state);
-        self.zone.hash(state);
     }
 }
 
@@ -333,7 +315,7 @@ fn append(input: &DFSchema, added: Vec<ArrowField>) -> Result<DFSchemaRef> {
 }
 
 /// The input columns that a node needs: its own, and those that it passes on.
-fn below(output_columns: &[usize], mut needed: Vec<usize>, input_width: usize) -> Vec<usize> {
+pub fn below(output_columns: &[usize], mut needed: Vec<usize>, input_width: usize) -> Vec<usize> {
     needed.extend(output_columns.iter().filter(|i| **i < input_width));
     needed.sort_unstable();
     needed.dedup();
@@ -341,16 +323,10 @@ fn below(output_columns: &[usize], mut needed: Vec<usize>, input_width: usize) -
 }
 
 pub fn columns(exprs: Vec<Expr>) -> Result<Vec<Column>> {
-    exprs
-        .into_iter()
-        .map(|expr| match expr {
-            Expr::Column(column) => Ok(column),
-            // Rewrites may wrap a column in its own name again.
-            Expr::Alias(alias) => match *alias.expr {
-                Expr::Column(column) => Ok(column),
-                other => Err(DataFusionError::Internal(format!("`{other}` where a column was expected"))),
-            },
-            other => Err(DataFusionError::Internal(format!("`{other}` where a column was expected"))),
-        })
-        .collect()
+    // Rewrites may wrap a column in its own name again.
+    let column = |expr: Expr| match expr.unalias() {
+        Expr::Column(column) => Ok(column),
+        other => Err(DataFusionError::Internal(format!("`{other}` where a column was expected"))),
+    };
+    exprs.into_iter().map(column).collect()
 }

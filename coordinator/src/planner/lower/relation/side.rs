@@ -59,8 +59,7 @@ impl SideOutputs {
                         "table `{}`: 'late.table' = '{name}', but no GROUP BY over windows reads this table directly, so no row can be late",
                         source.table.name
                     );
-                    let span = *source.table.option_places.get("late.table").unwrap_or(&source.table.span);
-                    return Err(PlannerError::new(message, span)
+                    return Err(PlannerError::new(message, source.table.place_of("late.table"))
                         .hint("accepted: leave it out, or aggregate by window_start and window_end before any join, other GROUP BY or UNION with another table"));
                 }
             }
@@ -95,7 +94,7 @@ fn route(
         project.push(match found {
             Some((_, at)) => {
                 matched = true;
-                to_type(Expr::column(*at, rel.base.fields[*at].ty.clone()), &field.ty)
+                to_type(rel.base.column(*at), &field.ty)
             }
             None => Expr::literal(Scalar::Null, field.ty.clone()),
         });

@@ -8,7 +8,8 @@ use crate::planner::logical::catalog::{Catalog, Column, ColumnKind, PlannerTable
 use crate::planner::logical::lookup::LookupSource;
 use crate::planner::logical::temporal::TemporalNode;
 use crate::planner::lower::config::{RUNTIME_MODE, Settings};
-use crate::planner::lower::graph::columns::{identity, is_there};
+use crate::planner::lower::graph::columns::{identity, is_there, text};
+use crate::planner::lower::graph::upsert::last_of_each;
 use crate::planner::lower::graph::{Graph, NodeId, Port};
 use crate::planner::lower::options::Cut;
 use crate::planner::text::diagnose::datafusion;
@@ -22,11 +23,11 @@ use ef_proto::connector::kafka_source::ROW_KIND;
 use ef_proto::connector::{
     Format, Given, KafkaSource, KafkaTopics, OptionError, Options, Residency, SourceCommon, SourceConnector,
 };
-use ef_proto::expr::{Expr, ExprKind, Scalar};
+use ef_proto::expr::Expr;
 use ef_proto::function::Builtin;
 use ef_proto::place::Constraint;
 use ef_proto::plan::{OperatorKind, Order, Progress, Source, Time, TopN, Watermark};
-use ef_proto::schema::{DataType, Field, Schema};
+use ef_proto::schema::{DataType, Field, Schema, Unit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -108,8 +109,7 @@ impl Sources {
                 if !catalog.tables.contains_key(side) {
                     let names: Vec<&str> = catalog.tables.keys().map(String::as_str).collect();
                     let message = format!("table `{}`: side table `{side}` does not exist", used.table.name);
-                    let span = *used.table.option_places.get(key).unwrap_or(&used.table.span);
-                    return Err(PlannerError::new(message, span).hint(near(side, names)));
+                    return Err(PlannerError::new(message, used.table.place_of(key)).hint(near(side, names)));
                 }
             }
             let site_key = used.common.site_key.iter().map(|column| ("site.key", column));
@@ -117,7 +117,7 @@ impl Sources {
             for (option, column) in site_key.chain(residency) {
                 let fail = |what: &str| {
                     let message = format!("table `{}`: '{option}': column `{column}` {what}", used.table.name);
-                    PlannerError::new(message, *used.table.option_places.get(option).unwrap_or(&used.table.span))
+                    PlannerError::new(message, used.table.place_of(option))
                 };
                 if used.table.column(column).is_none() {
                     let names = used.table.columns.iter().map(|column| column.field.name.as_str());
@@ -146,13 +146,12 @@ impl Sources {
 
     fn uses(&mut self, scan: &TableScan) -> Result<(), PlannerError> {
         let table = table_of(scan)?;
-        let connector = table.options.get("connector").map_or("", String::as_str);
+        let connector = table.connector();
         let is_for = |wanted| ef_connectors::names(wanted).any(|name| name == connector);
         if is_for(Use::LookedUp) && !is_for(Use::Read) {
             let message = format!("table `{}` with 'connector' = '{connector}' is no stream to read", table.name);
-            let span = *table.option_places.get("connector").unwrap_or(&table.span);
             let hint = "accepted: JOIN it FOR SYSTEM_TIME AS OF o.proc_time ON …, or INSERT INTO it";
-            return Err(PlannerError::new(message, span).hint(hint));
+            return Err(PlannerError::new(message, table.place_of("connector")).hint(hint));
         }
         let used = self.tables.entry(table.name.clone()).or_insert_with(|| Used {
             columns: BTreeSet::new(),
@@ -221,7 +220,7 @@ impl Sources {
         let all: Vec<usize> = (0..used.table.columns.len()).collect();
         let wanted = scan.projection.as_ref().unwrap_or(&all);
         let at: Vec<usize> = wanted.iter().map(|column| in_source[column]).collect();
-        rel.columns = at.iter().map(|at| Expr::column(*at, schema.fields[*at].ty.clone())).collect();
+        rel.columns = at.iter().map(|at| schema.column(*at)).collect();
         rel.names = wanted.iter().map(|column| used.table.columns[*column].field.clone()).collect();
         Ok(rel)
     }
@@ -270,7 +269,7 @@ impl Sources {
 impl Used {
     /// Each record replaces the row of its key.
     fn is_upsert(&self) -> bool {
-        self.table.options.get("connector").is_some_and(|connector| connector == "upsert-kafka")
+        self.table.connector() == "upsert-kafka"
     }
 
     /// The newest row of each key, as a changelog; also of keys whose row is gone, as the last column says.
@@ -288,16 +287,7 @@ impl Used {
         let mut schema = graph.nodes[source.node.0].schema.clone();
         schema.fields.pop();
         let keys: Vec<usize> = self.table.primary_key.iter().filter_map(|name| schema.index_of(name)).collect();
-        let last = TopN {
-            order: vec![Order { column: keys[0], descending: false, nulls_first: true }],
-            keys,
-            limit: 1,
-            retracting: true,
-            ttl_ms,
-            time: Some(Time::Processing),
-            replaces: true,
-            ..TopN::default()
-        };
+        let last = TopN { replaces: true, ..last_of_each(&keys, ttl_ms) };
         graph.add(OperatorKind::TopN(last), vec![vec![source]], schema, true)
     }
 
@@ -340,7 +330,7 @@ impl Used {
         let mut values = identity(&readable);
         for column in table.columns.iter().filter(|column| table.names_site(column)) {
             let at = readable.index_of(&column.field.name).expect("declared by the same table");
-            values[at] = Expr::literal(Scalar::String(site.into()), DataType::String);
+            values[at] = text(site);
         }
         let mut project = Vec::with_capacity(self.columns.len());
         let mut fields = Vec::with_capacity(self.columns.len());
@@ -357,11 +347,7 @@ impl Used {
                     expr::to_type(lowered, &ty)
                 }
                 ColumnKind::Proctime => {
-                    let function = Builtin::CurrentTimestamp.name().to_string();
-                    let now = Expr {
-                        kind: ExprKind::Call { function, args: vec![] },
-                        ty: DataType::TimestampLtz(ef_proto::schema::Unit::Milli),
-                    };
+                    let now = Expr::call(Builtin::CurrentTimestamp.name(), vec![], DataType::TimestampLtz(Unit::Milli));
                     expr::to_type(now, &ty)
                 }
             });
@@ -380,12 +366,8 @@ impl Used {
             }),
         };
         // Prune what nobody reads, unless columns are known by their positions.
-        let mut keep: BTreeSet<usize> = BTreeSet::new();
-        for expr in project.iter().chain(watermark.as_ref().map(|watermark| &watermark.expr)) {
-            expr.visit_columns(&mut |column| {
-                keep.insert(column);
-            });
-        }
+        let read = project.iter().chain(watermark.as_ref().map(|watermark| &watermark.expr));
+        let mut keep: BTreeSet<usize> = read.flat_map(Expr::columns).collect();
         keep.extend(connector.own_column().and_then(|name| physical.index_of(name)));
         let positional = format.as_ref().is_some_and(Format::is_positional) || !connector.prunes_keys();
         if positional || keep.range(..physical.len()).next().is_none() {
@@ -436,8 +418,7 @@ impl Used {
 /// The name of the table whose versions this join meets, if it is read as it is.
 fn versioned_table(plan: &LogicalPlan) -> Option<String> {
     let LogicalPlan::Extension(extension) = plan else { return None };
-    let node: &dyn std::any::Any = extension.node.as_any();
-    let mut plan = node.downcast_ref::<TemporalNode>()?.right.as_ref();
+    let mut plan = extension.node.as_any().downcast_ref::<TemporalNode>()?.right.as_ref();
     while keeps_versions(plan) {
         match plan {
             LogicalPlan::TableScan(scan) => return table_of(scan).ok().map(|table| table.name.clone()),
@@ -454,8 +435,7 @@ pub fn keeps_versions(plan: &LogicalPlan) -> bool {
 }
 
 fn table_of(scan: &TableScan) -> Result<&Arc<Table>, PlannerError> {
-    let source: &dyn std::any::Any = scan.source.as_ref();
-    match source.downcast_ref::<PlannerTable>() {
+    match scan.source.downcast_ref::<PlannerTable>() {
         Some(table) => Ok(&table.table),
         None => Err(PlannerError::new(format!("`{}` is not a table with a connector", scan.table_name), Span::UNKNOWN)),
     }

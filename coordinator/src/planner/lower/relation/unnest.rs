@@ -4,7 +4,6 @@ use super::rel::Rel;
 use super::{Lowering, fields};
 use crate::planner::logical::unnest::UnnestNode;
 use crate::planner::text::error::PlannerError;
-use ef_proto::expr::Expr;
 use ef_proto::plan::{OperatorKind, Unnest};
 use ef_proto::schema::Schema;
 
@@ -26,7 +25,7 @@ impl Lowering<'_> {
         out.roles[..column].copy_from_slice(&rel.roles[..column]);
         out.windowing = rel.windowing;
         out.inserts = rel.inserts;
-        out.columns = (0..names.len()).map(|i| Expr::column(i, out.base.fields[i].ty.clone())).collect();
+        out.columns = (0..names.len()).map(|i| out.base.column(i)).collect();
         out.names = names;
         Ok(out)
     }
