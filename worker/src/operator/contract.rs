@@ -1,12 +1,10 @@
 //! How a task calls an operator, and how the operator sends rows.
 
 use crate::error::Result;
-use crate::metrics::OperatorMetrics;
 use crate::state::Store;
 use crate::time::Pause;
 use arrow_array::RecordBatch;
 use ef_proto::checkpoint::Contents;
-use ef_proto::counters::Counter;
 use ef_proto::plan::Output;
 use ef_proto::rpc::LateRow;
 use std::sync::Arc;
@@ -29,6 +27,26 @@ pub struct Scope<'a> {
     pub store: &'a mut dyn Store,
     /// The processing clock in milliseconds since the epoch, read once per batch.
     pub now_ms: i64,
+}
+
+/// Counters of rows whose time did not fit. They belong to one run: like the numbers of rows in and out, they are not
+/// restored.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Untimely {
+    /// Number of rows that were too late for all their windows.
+    pub late_rows: u64,
+    /// The first late row.
+    pub first_late: Option<LateRow>,
+    /// Number of rows without a window because their time was NULL.
+    pub null_time_rows: u64,
+}
+
+impl Untimely {
+    /// Counts rows for a window that had ended when the watermark was at `event_time_ms`.
+    pub fn count_late(&mut self, rows: u64, window_end_ms: i64, event_time_ms: i64) {
+        self.late_rows += rows;
+        self.first_late.get_or_insert(LateRow { window_end_ms, event_time_ms });
+    }
 }
 
 /// One operator's subtask.
@@ -120,25 +138,8 @@ pub trait Operator: Send {
     /// cancelled.
     fn set_cancelled(&mut self, _flag: Arc<AtomicBool>) {}
 
-    /// Number of rows that were too late for all their windows. All counters belong to this run: like the numbers of
-    /// rows in and out, they are not restored.
-    fn late_rows(&self) -> u64 {
-        0
-    }
-
-    /// The first late row.
-    fn first_late(&self) -> Option<LateRow> {
-        None
-    }
-
-    /// Number of rows without a window because their time was NULL, in this run.
-    fn null_time_rows(&self) -> u64 {
-        0
-    }
-
-    /// Sets the counters that the operator keeps itself.
-    fn count(&self, to: &OperatorMetrics) {
-        to.set(Counter::LateRows, self.late_rows());
-        to.set(Counter::NullTimeRows, self.null_time_rows());
+    /// The rows of this run that were late or had no time.
+    fn untimely(&self) -> Untimely {
+        Untimely::default()
     }
 }

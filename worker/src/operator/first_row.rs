@@ -8,7 +8,7 @@
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64};
 use super::state::Pieces;
 use super::window_assign::times_ms;
-use super::{Operator, Scope, key_types};
+use super::{Operator, Scope, Untimely, key_types};
 use crate::error::{Context, Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::Selection;
@@ -19,7 +19,6 @@ use arrow_schema::SchemaRef;
 use arrow_select::take::take;
 use ef_proto::checkpoint::Contents;
 use ef_proto::plan::{self, Time};
-use ef_proto::rpc::LateRow;
 use ef_proto::schema::{RowKind, Schema};
 use foldhash::fast::RandomState;
 use std::collections::HashMap;
@@ -92,9 +91,7 @@ pub struct FirstRow {
     first: Keyed<First>,
     rows: RowConverter,
     watermark: i64,
-    late: u64,
-    first_late: Option<LateRow>,
-    null_times: u64,
+    untimely: Untimely,
 }
 
 impl FirstRow {
@@ -114,9 +111,7 @@ impl FirstRow {
             first: Keyed::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
             rows: RowConverter::new(all).invalid(|| "rows with these columns cannot wait".into())?,
             watermark: i64::MIN,
-            late: 0,
-            first_late: None,
-            null_times: 0,
+            untimely: Untimely::default(),
         })
     }
 
@@ -157,8 +152,7 @@ impl FirstRow {
             };
             // What has left could have been later than this row: nobody can tell any more.
             if time_ms <= self.watermark {
-                self.late += 1;
-                self.first_late.get_or_insert(LateRow { window_end_ms: time_ms, event_time_ms: self.watermark });
+                self.untimely.count_late(1, time_ms, self.watermark);
                 continue;
             }
             let known = best.get(&id).map(|(best, _)| *best).or(known);
@@ -198,7 +192,7 @@ impl Operator for FirstRow {
             Time::Event { column } => {
                 let mut times = Vec::new();
                 times_ms(batch.column(column), &mut times)?;
-                self.null_times += times.iter().filter(|time| time.is_none()).count() as u64;
+                self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;
                 let there: Vec<u32> = (0..times.len() as u32).filter(|row| times[*row as usize].is_some()).collect();
                 let ids = self.first.find(&keys, Selection::Some(&there), scope.store)?;
                 self.hold(&batch, &times, &there, ids)?;
@@ -278,16 +272,8 @@ impl Operator for FirstRow {
         self.first.memory_bytes()
     }
 
-    fn late_rows(&self) -> u64 {
-        self.late
-    }
-
-    fn first_late(&self) -> Option<LateRow> {
-        self.first_late
-    }
-
-    fn null_time_rows(&self) -> u64 {
-        self.null_times
+    fn untimely(&self) -> Untimely {
+        self.untimely
     }
 }
 

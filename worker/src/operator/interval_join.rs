@@ -6,7 +6,7 @@
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
 use super::late_search::first_not;
 use super::window_assign::times_ms;
-use super::{Operator, Scope, key_types};
+use super::{Operator, Scope, Untimely, key_types};
 use crate::error::{Context, Error, Result};
 use crate::expr::{EvalContext, Program};
 use crate::frame::BATCH_ROWS;
@@ -19,7 +19,6 @@ use arrow_schema::SchemaRef;
 use arrow_select::take::take;
 use ef_proto::checkpoint::Contents;
 use ef_proto::plan::{self, JoinInterval, JoinKind};
-use ef_proto::rpc::LateRow;
 use ef_proto::schema::Schema;
 use std::collections::VecDeque;
 
@@ -119,10 +118,8 @@ pub struct IntervalJoin {
     schemas: [SchemaRef; 2],
     filter: Option<Program>,
     watermark: i64,
-    /// Rows whose counterparts may have left before they came.
-    late: u64,
-    first_late: Option<LateRow>,
-    null_times: u64,
+    /// Late rows are those whose counterparts may have left before they came.
+    untimely: Untimely,
 }
 
 impl IntervalJoin {
@@ -151,9 +148,7 @@ impl IntervalJoin {
             schemas: [left.to_arrow(), right.to_arrow()],
             filter: plan.filter.as_ref().map(|filter| Program::compile(filter, &both)).transpose()?,
             watermark: i64::MIN,
-            late: 0,
-            first_late: None,
-            null_times: 0,
+            untimely: Untimely::default(),
         })
     }
 
@@ -268,10 +263,9 @@ impl Operator for IntervalJoin {
     fn on_batch(&mut self, side: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
         let mut times = Vec::new();
         times_ms(batch.column(self.times[side]), &mut times)?;
-        self.null_times += times.iter().filter(|time| time.is_none()).count() as u64;
+        self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;
         for time_ms in times.iter().flatten().filter(|time_ms| **time_ms <= self.watermark) {
-            self.late += 1;
-            self.first_late.get_or_insert(LateRow { window_end_ms: *time_ms, event_time_ms: self.watermark });
+            self.untimely.count_late(1, *time_ms, self.watermark);
         }
         let keys: Vec<ArrayRef> = self.keys[side].iter().map(|key| batch.column(*key).clone()).collect();
         let can_meet = |row: usize| times[row].is_some() && keys.iter().all(|key| key.is_valid(row));
@@ -380,16 +374,8 @@ impl Operator for IntervalJoin {
         self.rows.memory_bytes()
     }
 
-    fn late_rows(&self) -> u64 {
-        self.late
-    }
-
-    fn first_late(&self) -> Option<LateRow> {
-        self.first_late
-    }
-
-    fn null_time_rows(&self) -> u64 {
-        self.null_times
+    fn untimely(&self) -> Untimely {
+        self.untimely
     }
 }
 

@@ -40,7 +40,7 @@ pub mod window_assign;
 pub mod window_join;
 pub mod window_top_n;
 
-pub use contract::{Emit, Operator, Scope};
+pub use contract::{Emit, Operator, Scope, Untimely};
 pub use inherited::Inherited;
 
 use calc::Calc;

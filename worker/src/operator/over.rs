@@ -15,7 +15,7 @@ pub use by_value::ByValue;
 
 use super::state::KeyedState;
 use super::window_assign::times_ms;
-use super::{Operator, Scope, key_types};
+use super::{Operator, Scope, Untimely, key_types};
 use crate::error::{Context, Error, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::Selection;
@@ -25,7 +25,6 @@ use arrow_row::{RowConverter, SortField};
 use arrow_schema::{SchemaRef, SortOptions};
 use ef_proto::checkpoint::Contents;
 use ef_proto::plan::{self, Time};
-use ef_proto::rpc::LateRow;
 use ef_proto::schema::Schema;
 use forget::Forget;
 use std::collections::BTreeSet;
@@ -52,9 +51,7 @@ pub struct Over {
     /// All calls look back so many rows or so far in time. Then a row is late when newer ones of its key have left, and else when
     /// event time has passed it: as in Flink, but that rows of equal time are never late.
     looks_back: bool,
-    late: u64,
-    first_late: Option<LateRow>,
-    null_times: u64,
+    untimely: Untimely,
 }
 
 impl Over {
@@ -84,9 +81,7 @@ impl Over {
             plan: plan.clone(),
             watermark: i64::MIN,
             sorted_ms: i64::MIN,
-            late: 0,
-            first_late: None,
-            null_times: 0,
+            untimely: Untimely::default(),
         })
     }
 
@@ -97,11 +92,6 @@ impl Over {
             Time::Event { .. } if self.plan.sorts => time_ms < self.sorted_ms,
             Time::Event { .. } => !self.looks_back && time_ms <= self.watermark,
         }
-    }
-
-    fn is_late(&mut self, time_ms: i64) {
-        self.late += 1;
-        self.first_late.get_or_insert(LateRow { window_end_ms: time_ms, event_time_ms: self.watermark });
     }
 
     fn tick(&mut self, now_ms: i64) {
@@ -133,8 +123,8 @@ impl Operator for Over {
         let mut there = Vec::with_capacity(times.len());
         for (row, time) in times.iter().enumerate() {
             match time {
-                None => self.null_times += 1,
-                Some(time) if self.has_passed(*time) => self.is_late(*time),
+                None => self.untimely.null_time_rows += 1,
+                Some(time) if self.has_passed(*time) => self.untimely.count_late(1, *time, self.watermark),
                 Some(_) => there.push(row as u32),
             }
         }
@@ -146,7 +136,7 @@ impl Operator for Over {
             let group = &self.state.values.list[slot as usize];
             let last = group.left.checked_sub(1).map(|last| group.rows[last].time_ms);
             if self.looks_back && self.plan.time != Time::Processing && last.is_some_and(|last| time_ms < last) {
-                self.is_late(time_ms);
+                self.untimely.count_late(1, time_ms, self.watermark);
                 continue;
             }
             self.state.values.insert(slot, Held { time_ms, bytes: rows.row(*row as usize).as_ref().into() });
@@ -227,16 +217,8 @@ impl Operator for Over {
         self.state.memory_bytes()
     }
 
-    fn late_rows(&self) -> u64 {
-        self.late
-    }
-
-    fn first_late(&self) -> Option<LateRow> {
-        self.first_late
-    }
-
-    fn null_time_rows(&self) -> u64 {
-        self.null_times
+    fn untimely(&self) -> Untimely {
+        self.untimely
     }
 }
 

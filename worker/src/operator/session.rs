@@ -10,7 +10,7 @@
 
 use super::state::{KeyedState, Pieces};
 use super::window_aggregate::per_milli;
-use super::{Operator, Scope, key_types};
+use super::{Operator, Scope, Untimely, key_types};
 use crate::error::{Code, Context, Error, Result};
 use crate::frame::{BATCH_ROWS, END_OF_TIME};
 use crate::keys::{NO_GROUP, Selection, as_i64};
@@ -21,7 +21,6 @@ use arrow_schema::SchemaRef;
 use cold::Cold;
 use ef_proto::checkpoint::Contents;
 use ef_proto::plan::{self, Output, Phase, Time, Window};
-use ef_proto::rpc::LateRow;
 use ef_proto::schema::Schema;
 use open::{Batch, Sessions, parse_times};
 use std::ops::Range;
@@ -43,9 +42,7 @@ pub struct SessionAggregate {
     pause: Pause,
     /// The processing clock, as far as sessions follow it.
     now: i64,
-    late: u64,
-    first_late: Option<LateRow>,
-    null_time: u64,
+    untimely: Untimely,
     groups: Vec<u32>,
     wide: Vec<i64>,
 }
@@ -73,9 +70,7 @@ impl SessionAggregate {
             watermark: i64::MIN,
             pause: Pause::default(),
             now: i64::MIN,
-            late: 0,
-            first_late: None,
-            null_time: 0,
+            untimely: Untimely::default(),
             groups: Vec::new(),
             wide: Vec::new(),
         })
@@ -198,7 +193,7 @@ impl Operator for SessionAggregate {
             let values = times.map(|times| as_i64(times, &mut wide));
             for (row, key) in groups.iter().enumerate() {
                 if nulls.is_some_and(|nulls| nulls.is_null(row)) {
-                    self.null_time += 1;
+                    self.untimely.null_time_rows += 1;
                     continue;
                 }
                 let time =
@@ -211,8 +206,7 @@ impl Operator for SessionAggregate {
                     }
                     None => {
                         late.push(row as u32);
-                        let window_end_ms = time.saturating_add(self.state.values.gap);
-                        self.first_late.get_or_insert(LateRow { window_end_ms, event_time_ms: self.watermark });
+                        self.untimely.count_late(1, time.saturating_add(self.state.values.gap), self.watermark);
                     }
                 }
             }
@@ -220,7 +214,6 @@ impl Operator for SessionAggregate {
         self.state.values.flush(&mut pending)?;
         // Keys that came with late rows only have no session.
         self.state.settle();
-        self.late += late.len() as u64;
         if !late.is_empty() && self.plan.late_output {
             let late = arrow_select::take::take_record_batch(&batch, &UInt32Array::from(late))
                 .internal(|| "late rows".into())?;
@@ -310,16 +303,8 @@ impl Operator for SessionAggregate {
         self.state.memory_bytes()
     }
 
-    fn first_late(&self) -> Option<LateRow> {
-        self.first_late
-    }
-
-    fn late_rows(&self) -> u64 {
-        self.late
-    }
-
-    fn null_time_rows(&self) -> u64 {
-        self.null_time
+    fn untimely(&self) -> Untimely {
+        self.untimely
     }
 }
 

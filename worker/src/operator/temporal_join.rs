@@ -3,7 +3,7 @@
 
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
 use super::window_assign::times_ms;
-use super::{Operator, Scope, key_types};
+use super::{Operator, Scope, Untimely, key_types};
 use crate::error::{Context, Error, Result};
 use crate::expr::{EvalContext, Program};
 use crate::keys::Selection;
@@ -16,7 +16,6 @@ use arrow_schema::SchemaRef;
 use arrow_select::take::take;
 use ef_proto::checkpoint::Contents;
 use ef_proto::plan;
-use ef_proto::rpc::LateRow;
 use ef_proto::schema::{RowKind, Schema};
 
 /// Version of the blob.
@@ -108,10 +107,8 @@ pub struct TemporalJoin {
     converters: [RowConverter; 2],
     filter: Option<Program>,
     watermark: i64,
-    /// Left rows whose versions may have left before they came.
-    late: u64,
-    first_late: Option<LateRow>,
-    null_times: u64,
+    /// Late rows are left rows whose versions may have left before they came.
+    untimely: Untimely,
 }
 
 impl TemporalJoin {
@@ -136,9 +133,7 @@ impl TemporalJoin {
             filter: plan.filter.as_ref().map(|filter| Program::compile(filter, &both)).transpose()?,
             plan: plan.clone(),
             watermark: i64::MIN,
-            late: 0,
-            first_late: None,
-            null_times: 0,
+            untimely: Untimely::default(),
         })
     }
 
@@ -226,10 +221,9 @@ impl Operator for TemporalJoin {
                 times.iter_mut().zip(kinds).filter(|(time, kind)| time.is_none() && **kind == RowKind::Delete as i8);
             timeless.for_each(|(time, _)| *time = Some(NEWEST));
         }
-        self.null_times += times.iter().filter(|time| time.is_none()).count() as u64;
+        self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;
         for time_ms in times.iter().flatten().filter(|time_ms| input == 0 && **time_ms <= self.watermark) {
-            self.late += 1;
-            self.first_late.get_or_insert(LateRow { window_end_ms: *time_ms, event_time_ms: self.watermark });
+            self.untimely.count_late(1, *time_ms, self.watermark);
         }
         let keys: Vec<ArrayRef> = keys.iter().map(|key| batch.column(*key).clone()).collect();
         let has_key = |row: usize| keys.iter().all(|key| key.is_valid(row));
@@ -325,16 +319,8 @@ impl Operator for TemporalJoin {
         self.rows.memory_bytes()
     }
 
-    fn late_rows(&self) -> u64 {
-        self.late
-    }
-
-    fn first_late(&self) -> Option<LateRow> {
-        self.first_late
-    }
-
-    fn null_time_rows(&self) -> u64 {
-        self.null_times
+    fn untimely(&self) -> Untimely {
+        self.untimely
     }
 }
 

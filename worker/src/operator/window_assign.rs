@@ -4,7 +4,7 @@
 //! Rows are not repeated by copying: a batch goes out once per window of its rows, sharing the input's columns, and
 //! only where some rows lack a k-th window (CUMULATE, NULL times) are the others picked out.
 
-use super::{Operator, Scope};
+use super::{Operator, Scope, Untimely};
 use crate::error::{Context, Error, Result};
 use crate::time::Wall;
 use arrow_array::cast::AsArray;
@@ -24,7 +24,7 @@ pub struct WindowAssign {
     /// The types of window_start, window_end and window_time: with UTC as their zone where they are instants.
     zones: [Option<Arc<str>>; 3],
     schema: SchemaRef,
-    dropped: u64,
+    untimely: Untimely,
     // Buffers, reused from batch to batch.
     times: Vec<Option<i64>>,
     rows: Vec<u32>,
@@ -86,7 +86,7 @@ impl WindowAssign {
             wall: Wall::of(spec.zone.as_deref())?,
             zones: [zone(0)?, zone(1)?, zone(2)?],
             schema: output.to_arrow(),
-            dropped: 0,
+            untimely: Untimely::default(),
             times: Vec::new(),
             rows: Vec::new(),
         })
@@ -98,15 +98,15 @@ impl WindowAssign {
 }
 
 impl Operator for WindowAssign {
-    fn null_time_rows(&self) -> u64 {
-        self.dropped
+    fn untimely(&self) -> Untimely {
+        self.untimely
     }
 
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
         match self.time {
             Time::Event { column } => {
                 times_ms(batch.column(column), &mut self.times)?;
-                self.dropped += batch.column(column).null_count() as u64;
+                self.untimely.null_time_rows += batch.column(column).null_count() as u64;
             }
             Time::Processing => {
                 self.times.clear();
@@ -219,7 +219,7 @@ mod tests {
         );
         let mut rows = feed(&mut operator, batch.expect("columns fit"));
         rows.0.sort();
-        (rows.0, operator.null_time_rows())
+        (rows.0, operator.untimely().null_time_rows)
     }
 
     /// Every window of the given kind that holds `ts`, by trying all of them.

@@ -4,7 +4,7 @@
 //! joined once, in order of window ends, and forgotten. Rows that come for a window that has fired are counted late.
 //! State that was spilled comes back one key group at a time, so a window may be larger than memory.
 
-use super::{Operator, Scope};
+use super::{Operator, Scope, Untimely};
 use crate::error::{Context, Error, Result};
 use crate::expr::{EvalContext, Program};
 use crate::state::{Kind, Store};
@@ -17,7 +17,6 @@ use arrow_select::concat::concat_batches;
 use arrow_select::take::take_record_batch;
 use ef_proto::checkpoint::Contents;
 use ef_proto::plan;
-use ef_proto::rpc::LateRow;
 use ef_proto::schema::Schema;
 use pairs::{Filter, Pairs};
 use side::{Codec, Key, Side, WindowId, parse_key};
@@ -43,8 +42,7 @@ pub struct WindowJoin {
     watermark: i64,
     event_time: i64,
     pause: Pause,
-    late: u64,
-    first_late: Option<LateRow>,
+    untimely: Untimely,
     /// Of the next chunk put into the store.
     sequence: u64,
     /// Keys of fired windows, to be deleted from the store at the next opportunity.
@@ -91,8 +89,7 @@ impl WindowJoin {
             event_time: i64::MIN,
             pause: Pause::default(),
             wall: Wall::of(spec.zone.as_deref())?,
-            late: 0,
-            first_late: None,
+            untimely: Untimely::default(),
             sequence: 0,
             dead: Vec::new(),
             order: Vec::new(),
@@ -102,8 +99,7 @@ impl WindowJoin {
     fn buffer(&mut self, window: WindowId, input: usize, batch: RecordBatch) -> Result<()> {
         // The window's last millisecond has passed: it has fired, or would have, had it held rows.
         if window.0.saturating_sub(1) <= self.watermark {
-            self.late += batch.num_rows() as u64;
-            self.first_late.get_or_insert(LateRow { window_end_ms: window.0, event_time_ms: self.watermark });
+            self.untimely.count_late(batch.num_rows() as u64, window.0, self.watermark);
             return Ok(());
         }
         self.windows.entry(window).or_default()[input].push(batch)
@@ -302,12 +298,8 @@ impl Operator for WindowJoin {
         self.windows.values().flatten().map(side).sum::<usize>() + self.dead.len() * size_of::<Key>()
     }
 
-    fn first_late(&self) -> Option<LateRow> {
-        self.first_late
-    }
-
-    fn late_rows(&self) -> u64 {
-        self.late
+    fn untimely(&self) -> Untimely {
+        self.untimely
     }
 }
 

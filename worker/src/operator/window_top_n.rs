@@ -3,7 +3,7 @@
 
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
 use super::window_assign::times_ms;
-use super::{Operator, Scope, key_types};
+use super::{Operator, Scope, Untimely, key_types};
 use crate::error::{Code, Context, Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::Selection;
@@ -14,7 +14,6 @@ use arrow_row::{RowConverter, SortField};
 use arrow_schema::{SchemaRef, SortOptions};
 use ef_proto::checkpoint::Contents;
 use ef_proto::plan;
-use ef_proto::rpc::LateRow;
 use ef_proto::schema::Schema;
 use std::sync::Arc;
 
@@ -72,8 +71,7 @@ pub struct WindowTopN {
     order: RowConverter,
     rows: RowConverter,
     watermark: i64,
-    late: u64,
-    first_late: Option<LateRow>,
+    untimely: Untimely,
 }
 
 impl WindowTopN {
@@ -93,8 +91,7 @@ impl WindowTopN {
             rows: RowConverter::new(all.collect()).invalid(|| "rows with these columns cannot be kept".into())?,
             plan: plan.clone(),
             watermark: i64::MIN,
-            late: 0,
-            first_late: None,
+            untimely: Untimely::default(),
         })
     }
 
@@ -129,8 +126,7 @@ impl Operator for WindowTopN {
             let due_ms = self.wall.instant(end).saturating_sub(1);
             if due_ms <= self.watermark {
                 // The rows of this window have left.
-                self.late += 1;
-                self.first_late.get_or_insert(LateRow { window_end_ms: due_ms + 1, event_time_ms: self.watermark });
+                self.untimely.count_late(1, due_ms + 1, self.watermark);
                 continue;
             }
             let place = places.row(row);
@@ -199,12 +195,8 @@ impl Operator for WindowTopN {
         self.first.memory_bytes()
     }
 
-    fn late_rows(&self) -> u64 {
-        self.late
-    }
-
-    fn first_late(&self) -> Option<LateRow> {
-        self.first_late
+    fn untimely(&self) -> Untimely {
+        self.untimely
     }
 }
 
@@ -273,7 +265,7 @@ mod tests {
         top.on_watermark(19, &mut world.scope()).expect("left");
         let expected = [[1, 10, 5, 1], [1, 20, 1, 1]].map(|row| row.map(Value::Int).to_vec());
         assert_eq!(rows_of(&world.sink.main), expected);
-        assert_eq!((top.late_rows(), top.first_late().map(|late| late.window_end_ms)), (1, Some(10)));
+        assert_eq!((top.untimely().late_rows, top.untimely().first_late.map(|late| late.window_end_ms)), (1, Some(10)));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use crate::error::{Code, Error, Result};
 use crate::exchange::Gate;
 use crate::frame::{Barrier, END_OF_TIME};
 use crate::metrics::OperatorMetrics;
-use crate::operator::{Operator, Scope};
+use crate::operator::{Operator, Scope, Untimely};
 use crate::state::{Kind, Store};
 use arrow_array::RecordBatch;
 use ef_proto::checkpoint::{Contents, StateFile};
@@ -381,8 +381,10 @@ fn count_written(sink: &dyn Sink, metrics: &OperatorMetrics) {
 }
 
 fn count_dropped(operator: &dyn Operator, metrics: &OperatorMetrics) {
-    operator.count(metrics);
-    if let (Some(first), None) = (operator.first_late(), metrics.first_late.get()) {
+    let Untimely { late_rows, first_late, null_time_rows } = operator.untimely();
+    metrics.set(Counter::LateRows, late_rows);
+    metrics.set(Counter::NullTimeRows, null_time_rows);
+    if let Some(first) = first_late {
         // As people know event time.
         let event_time_ms = first.event_time_ms.saturating_add(1);
         metrics.first_late.get_or_init(|| LateRow { event_time_ms, ..first });

@@ -6,6 +6,7 @@ use crate::operator::testing::{Value, World, restart, rows_of, sorted};
 use crate::state::Kind;
 use arrow_array::{Int64Array, TimestampMillisecondArray};
 use ef_proto::expr::{BinaryOp, Expr};
+use ef_proto::rpc::LateRow;
 use ef_proto::schema::{DataType, Field, Unit};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -179,8 +180,8 @@ fn row_behind_event_time_still_meets_who_is_there_and_is_counted() {
     join.on_watermark(105, &mut world.scope()).expect("it goes on");
     for (time, late) in [(106, 0), (105, 1), (90, 2)] {
         join.on_batch(0, row(time), &mut world.scope()).expect("taken");
-        assert_eq!(join.late_rows(), late, "{time}");
+        assert_eq!(join.untimely().late_rows, late, "{time}");
     }
     assert_eq!(rows_of(&world.sink.main).len(), 2, "the row at 100 is there until 110");
-    assert_eq!(join.first_late(), Some(LateRow { window_end_ms: 105, event_time_ms: 105 }));
+    assert_eq!(join.untimely().first_late, Some(LateRow { window_end_ms: 105, event_time_ms: 105 }));
 }

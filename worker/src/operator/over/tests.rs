@@ -154,12 +154,12 @@ fn each_row_leaves_once_with_what_is_before_it() {
             let found = sorted(rows_of(&world.sink.main));
             assert_eq!(found, naive(&plan, &all), "seed {seed}, {store:?}, {plan:?}");
         }
-        assert_eq!(over.late_rows(), 0);
+        assert_eq!(over.untimely().late_rows, 0);
         over.on_batch(0, batch(&[Row::new(1, watermark, None)]), &mut world.scope()).expect("late");
         // By the watermark, or by newer rows of the key that have left.
         let is_newer = |row: &Row| row.key == 1 && row.left.is_some() && row.time > watermark;
         let is_late = !over.looks_back || all.iter().any(is_newer);
-        assert_eq!(over.late_rows(), u64::from(is_late), "seed {seed}, {plan:?}");
+        assert_eq!(over.untimely().late_rows, u64::from(is_late), "seed {seed}, {plan:?}");
     }
 }
 
@@ -325,5 +325,5 @@ fn rows_of_equal_time_leave_in_the_order_of_other_columns() {
     let rows = [(7, Some(8)), (4, Some(9))].map(|(time, value)| Row::new(time, time, value));
     fresh.on_batch(0, batch(&rows), &mut world.scope()).expect("taken");
     fresh.on_watermark(10, &mut world.scope()).expect("left");
-    assert_eq!((rows_of(&world.sink.main).len(), fresh.late_rows()), (7, 1));
+    assert_eq!((rows_of(&world.sink.main).len(), fresh.untimely().late_rows), (7, 1));
 }

@@ -81,7 +81,7 @@ fn agrees(seed: u64, keys: &[usize], kind: Kind, broken: bool) -> bool {
             _ if step == 40 => watermark = END_OF_TIME,
             0 => watermark = watermark.max(now - rng.random_range(0..25)),
             1 => {
-                late += operator.late_rows();
+                late += operator.untimely().late_rows;
                 let mut fresh = make();
                 restart(&mut operator, &mut fresh, &mut out);
                 operator = fresh;
@@ -118,7 +118,7 @@ fn agrees(seed: u64, keys: &[usize], kind: Kind, broken: bool) -> bool {
                 .collect();
         }
     }
-    late += operator.late_rows();
+    late += operator.untimely().late_rows;
     assert!(keys_in(&operator) == 0, "keys without sessions are forgotten");
     operator.snapshot(&mut out.store).unwrap();
     assert!(kind == Kind::Memory || out.store.map.is_empty());

@@ -146,7 +146,7 @@ fn a_deletion_without_a_time_takes_the_newest_version_away() {
         sorted(rows_of(&world.sink.main).into_iter().map(|row| [row[0].clone(), row[5].clone()].to_vec()).collect());
     let expected = [(1, Value::Int(10)), (1, Value::Null), (2, Value::Int(10)), (3, Value::Null)];
     assert_eq!(found, sorted(expected.map(|(key, version)| vec![Value::Int(key), version]).to_vec()));
-    assert_eq!(join.null_time_rows(), 0);
+    assert_eq!(join.untimely().null_time_rows, 0);
 }
 
 #[test]

@@ -8,7 +8,7 @@
 //! At a site (`Phase::Slices`) no windows are merged: a slice leaves as partial results when the watermark passes its end.
 //! Rows that come for it later, and still belong to an open window, leave with the next watermark.
 
-use super::{Operator, Scope, key_types};
+use super::{Operator, Scope, Untimely, key_types};
 use crate::error::{Code, Context, Error, Result};
 use crate::frame::END_OF_TIME;
 use crate::state::{Kind, Store};
@@ -17,7 +17,6 @@ use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::{DataType as Arrow, SchemaRef, TimeUnit};
 use ef_proto::checkpoint::Contents;
 use ef_proto::plan::{self, Aggregate, AggregateFunction, Output, Phase, Time, Window};
-use ef_proto::rpc::LateRow;
 use ef_proto::schema::{DataType, Schema};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -79,9 +78,7 @@ pub struct WindowAggregate {
     now: i64,
     /// Rows so far: the number of the next one by arrival.
     arrived: u64,
-    late: u64,
-    first_late: Option<LateRow>,
-    null_time: u64,
+    untimely: Untimely,
     disk: bool,
     scratch: Scratch,
 }
@@ -139,9 +136,7 @@ impl WindowAggregate {
             shown: Shown::default(),
             now: i64::MIN,
             arrived: 0,
-            late: 0,
-            first_late: None,
-            null_time: 0,
+            untimely: Untimely::default(),
             disk: false,
             scratch: Scratch::default(),
         })
@@ -306,16 +301,8 @@ impl Operator for WindowAggregate {
         self.panes.values().map(Pane::memory_bytes).sum::<usize>() + self.merged.memory_bytes()
     }
 
-    fn late_rows(&self) -> u64 {
-        self.late
-    }
-
-    fn first_late(&self) -> Option<LateRow> {
-        self.first_late
-    }
-
-    fn null_time_rows(&self) -> u64 {
-        self.null_time
+    fn untimely(&self) -> Untimely {
+        self.untimely
     }
 }
 

@@ -54,9 +54,9 @@ impl WindowAggregate {
                 }
             };
             if is_late {
-                this.late += weight;
-                if this.first_late.is_none() {
-                    this.first_late = Some(this.late_row(span));
+                this.untimely.late_rows += weight;
+                if this.untimely.first_late.is_none() {
+                    this.untimely.first_late = Some(this.late_row(span));
                 }
                 late.push(row as u32);
             } else if in_window {
@@ -89,7 +89,7 @@ impl WindowAggregate {
                         place(self, row, (end_ms[row].div_euclid(units.1), start_ms[row].div_euclid(units.0)), 1);
                     }
                 }
-                self.null_time += nulls;
+                self.untimely.null_time_rows += nulls;
             }
             (_, _, Time::Processing) => {
                 let slicer = self.slicer.expect("sliced windows");
@@ -118,7 +118,7 @@ impl WindowAggregate {
                     }
                     place(self, row, (end, start), 1);
                 }
-                self.null_time += skipped;
+                self.untimely.null_time_rows += skipped;
             }
         }
         self.scratch = scratch;

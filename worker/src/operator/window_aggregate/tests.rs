@@ -188,7 +188,7 @@ fn agrees(seed: u64, window: &Window, keys: &[usize], first: Option<Phase>, kind
             2 => {
                 below.before_barrier(&mut between.scope()).unwrap();
                 pass_on(&mut between, &mut operator, &mut out);
-                late += operator.late_rows() + below.late_rows();
+                late += operator.untimely().late_rows + below.untimely().late_rows;
                 let mut fresh = make_below();
                 restart(&mut below, &mut fresh, &mut between);
                 below = fresh;
@@ -219,7 +219,7 @@ fn agrees(seed: u64, window: &Window, keys: &[usize], first: Option<Phase>, kind
     let came = results(&out) - before;
     assert!(open.windows == came || open.at_least && open.windows <= came, "{open} were open, and {came} came out");
     oracle.watermark(END_OF_TIME);
-    late += operator.late_rows() + below.late_rows();
+    late += operator.untimely().late_rows + below.untimely().late_rows;
     let got = rows_of(&out.sink.main);
     let ends: Vec<i64> = got.iter().map(|row| if let Value::Int(end) = row[row.len() - 2] { end } else { 0 }).collect();
     assert!(ends.is_sorted(), "windows must leave in order of their ends");
@@ -292,7 +292,7 @@ fn late_row_within_open_window_is_counted_once() {
     operator.on_watermark(9, &mut out.scope()).unwrap();
     assert_eq!(rows_of(&out.sink.main).len(), 1, "[0, 10) fires at its last millisecond");
     operator.on_batch(0, batch_of(&[row(7), row(4)]), &mut out.scope()).unwrap();
-    assert_eq!(operator.late_rows(), 1, "4 is only in windows that have fired");
+    assert_eq!(operator.untimely().late_rows, 1, "4 is only in windows that have fired");
     operator.on_watermark(14, &mut out.scope()).unwrap();
     let expected = [Value::Int(1), Value::Int(2), Value::Int(5), Value::Int(15), Value::Int(14)];
     assert_eq!(rows_of(&out.sink.main)[1], expected, "7 still counts for [5, 15), and not again for [0, 10)");
@@ -413,7 +413,7 @@ fn attached_windows_fire_at_their_end_and_not_again() {
         restart(&mut operator, &mut fresh, &mut out);
         fresh.on_watermark(9, &mut out.scope()).unwrap();
         fresh.on_batch(0, batch(&[0], &[10]), &mut out.scope()).unwrap();
-        assert_eq!(fresh.late_rows(), 1);
+        assert_eq!(fresh.untimely().late_rows, 1);
         fresh.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
         let row = |n: i64, start: i64, end: i64| [n, start, end, end - 1].map(Value::Int).to_vec();
         assert_eq!(rows_of(&out.sink.main), [row(2, 0, 10), row(1, 5, 10), row(1, 5, 15)]);

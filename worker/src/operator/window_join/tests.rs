@@ -285,7 +285,7 @@ fn run(
         join.on_watermark(i64::MAX, &mut scope(&mut rows, store)).expect("fired");
         join.on_end(&mut scope(&mut rows, store)).expect("ended");
         assert!(join.windows.is_empty());
-        late += join.late_rows();
+        late += join.untimely().late_rows;
         join.snapshot(store).expect("snapshot");
         assert!(store.checkpoint().is_empty(), "fired windows leave nothing behind");
     }
@@ -335,17 +335,17 @@ fn rows_of_a_fired_window_are_counted_late_and_dropped_also_after_a_restore() {
     // Still open: the watermark is one short of the window's last millisecond.
     join.on_watermark(8, &mut scope(&mut rows, &mut store)).expect("nothing fires");
     feed(&mut join, &mut store, 1, 0);
-    assert_eq!((rows.0.len(), join.late_rows()), (0, 0));
+    assert_eq!((rows.0.len(), join.untimely().late_rows), (0, 0));
     join.on_watermark(9, &mut scope(&mut rows, &mut store)).expect("fires");
     assert_eq!(rows.0.len(), 1);
     feed(&mut join, &mut store, 1, 0);
-    assert_eq!(join.late_rows(), 1);
+    assert_eq!(join.untimely().late_rows, 1);
     let blob = join.snapshot(&mut store).expect("snapshot");
     let mut again = operator(JoinKind::Inner, Keys::Bigint, false, 0..GROUPS);
     again.restore(&mut Map::new(Kind::Memory, store.checkpoint()), &[blob]).expect("restored");
     feed(&mut again, &mut store, 0, 0);
     feed(&mut again, &mut store, 0, SIZE);
-    assert_eq!(again.late_rows(), 1, "counters are of the run: the row before the restore is not in it");
+    assert_eq!(again.untimely().late_rows, 1, "counters are of the run: the row before the restore is not in it");
 }
 
 /// One subtask of a join without keys, with what `entries` holds of its key groups.

@@ -55,7 +55,7 @@ fn a_window_that_is_over_by_the_clock_comes_out_once() {
         assert!(!fresh.clocked(), "the pause is over");
         assert_eq!(shown(&mut out), []);
         fresh.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
-        assert_eq!((shown(&mut out), fresh.late_rows()), (vec![(1, 30)], 0));
+        assert_eq!((shown(&mut out), fresh.untimely().late_rows), (vec![(1, 30)], 0));
         assert!(fresh.panes.is_empty() && fresh.shown.windows.is_empty());
     }
 }
@@ -68,7 +68,7 @@ fn rows_that_come_after_the_pause_are_not_late_and_their_window_comes_out_whole(
     // The buffer of a gateway that was cut off.
     operator.on_batch(0, keyed_rows([13, 19, 20, 31].into_iter().map(|time| (1, time))), &mut out.scope()).unwrap();
     operator.on_watermark(31, &mut out.scope()).unwrap();
-    assert_eq!((shown(&mut out), operator.late_rows()), (vec![(4, 10), (1, 20)], 0));
+    assert_eq!((shown(&mut out), operator.untimely().late_rows), (vec![(4, 10), (1, 20)], 0));
 }
 
 #[test]
@@ -89,8 +89,8 @@ fn windows_that_feed_others_come_out_once_and_what_comes_later_is_counted() {
     operator.on_clock(&mut out.at(9_000)).unwrap();
     assert_eq!(shown(&mut out), [(1, 0), (2, 10)]);
     operator.on_batch(0, keyed_rows([13, 20].into_iter().map(|time| (1, time))), &mut out.scope()).unwrap();
-    assert_eq!(operator.late_rows(), 1, "13");
-    assert_eq!(operator.first_late().map(|late| late.window_end_ms), Some(20));
+    assert_eq!(operator.untimely().late_rows, 1, "13");
+    assert_eq!(operator.untimely().first_late.map(|late| late.window_end_ms), Some(20));
     operator.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
     assert_eq!(shown(&mut out), [(1, 20)]);
 }

@@ -57,7 +57,7 @@ fn slice_leaves_once_when_it_is_over_and_never_at_a_barrier() {
         let mut fresh = made(&HOP, Phase::Slices, 0..16);
         restart(&mut below, &mut fresh, &mut out);
         fresh.on_batch(0, rows(1, &[4, -1]), &mut out.scope()).unwrap();
-        assert_eq!((left(&mut out), fresh.late_rows()), (vec![], 1));
+        assert_eq!((left(&mut out), fresh.untimely().late_rows), (vec![], 1));
         fresh.on_watermark(12, &mut out.scope()).unwrap();
         assert_eq!(left(&mut out), [(1, 10, 1)]);
         fresh.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
@@ -134,7 +134,7 @@ fn a_day_of_slices_of_two_sites_comes_out_whole_whichever_way_the_cloud_is_resca
             cloud.iter_mut().for_each(|(above, out, _)| above.on_watermark(watermark, &mut out.scope()).unwrap());
         }
         for (above, out, _) in &cloud {
-            assert_eq!(above.late_rows(), 0);
+            assert_eq!(above.untimely().late_rows, 0);
             found.extend(rows_of(&out.sink.main));
         }
         assert!(same_rows(&sorted(found), &sorted(expected.clone())), "{before} to {after} subtasks");
