@@ -1,5 +1,6 @@
 //! How a task calls an operator, and how the operator sends rows.
 
+use super::state::AnyState;
 use crate::error::Result;
 use crate::state::Store;
 use crate::time::Pause;
@@ -9,6 +10,9 @@ use ef_proto::plan::Output;
 use ef_proto::rpc::LateRow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+
+/// The blob of an operator whose state is all in its keys: nothing but a version.
+const VERSION_BLOB: [u8; 1] = [1];
 
 /// The outputs of an operator: the next operator of the task, or an exchange.
 pub trait Emit {
@@ -58,6 +62,17 @@ pub trait Operator: Send {
     /// Rows of input `input`. `_op` is the last column on changelog edges.
     fn on_batch(&mut self, input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()>;
 
+    /// The keyed state, if the operator leaves its upkeep to the defaults of the methods for the clock, snapshots, restore,
+    /// spill, memory and contents.
+    fn keyed(&self) -> Option<&dyn AnyState> {
+        None
+    }
+
+    /// The same state as [`Operator::keyed`].
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+        None
+    }
+
     /// The watermark of the input, in milliseconds: only late rows can be as old or older. It never decreases, and is
     /// `END_OF_TIME` at the end of a bounded input.
     fn on_watermark(&mut self, _watermark: i64, _scope: &mut Scope<'_>) -> Result<()> {
@@ -77,12 +92,12 @@ pub trait Operator: Send {
 
     /// The processing clock has advanced (`scope.now_ms`). Called about every 10 ms between batches, if
     /// [`Operator::clocked`].
-    fn on_clock(&mut self, _scope: &mut Scope<'_>) -> Result<()> {
-        Ok(())
+    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+        self.keyed_mut().map_or(Ok(()), |state| state.on_clock(scope.now_ms, scope.store))
     }
 
     fn clocked(&self) -> bool {
-        false
+        self.keyed().is_some_and(|state| state.clocked())
     }
 
     /// All tasks that send to this input have reached the end of time: this run has no more rows for it.
@@ -103,14 +118,20 @@ pub trait Operator: Send {
 
     /// Puts the state into the store (see the state rule), and returns the part that belongs to no key, such as the
     /// watermark and counters.
-    fn snapshot(&mut self, _store: &mut dyn Store) -> Result<Vec<u8>> {
-        Ok(Vec::new())
+    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
+        let Some(state) = self.keyed_mut() else { return Ok(Vec::new()) };
+        state.write(store)?;
+        Ok(VERSION_BLOB.to_vec())
     }
 
     /// Called once at the start: the restored store (empty at a fresh start), and the blobs of all old subtasks of
     /// this operator, even after a rescale.
-    fn restore(&mut self, _store: &mut dyn Store, _blobs: &[Vec<u8>]) -> Result<()> {
-        Ok(())
+    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
+        let Some(state) = self.keyed_mut() else { return Ok(()) };
+        if blobs.iter().any(|blob| *blob != VERSION_BLOB) {
+            return Err(state.unknown_form());
+        }
+        state.restore(store, blobs.is_empty())
     }
 
     /// All inputs have ended. Only snapshots follow. Windows have already fired by `END_OF_TIME`.
@@ -120,18 +141,18 @@ pub trait Operator: Send {
 
     /// With state in memory: moves state to `store` to free memory. The task calls this between batches if
     /// [`Operator::memory_bytes`] is above the operator's share of `worker.memory` and the store is on disk.
-    fn spill(&mut self, _store: &mut dyn Store) -> Result<()> {
-        Ok(())
+    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
+        self.keyed_mut().map_or(Ok(()), |state| state.spill(store))
     }
 
     /// Bytes of state in memory: an estimate, and at least half of the true number.
     fn memory_bytes(&self) -> usize {
-        0
+        self.keyed().map_or(0, |state| state.memory_bytes())
     }
 
     /// A description of the state for the user, called after [`Operator::snapshot`]. None: the operator has no state.
     fn contents(&self) -> Option<Contents> {
-        None
+        self.keyed().map(|state| state.contents())
     }
 
     /// Called once before the first batch. A blocking call must fail soon after the flag is set: the task is

@@ -6,7 +6,7 @@
 //! ([`super::top_n`]): all of them have left.
 
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64};
-use super::state::Pieces;
+use super::state::{AnyState, Pieces};
 use super::window_assign::times_ms;
 use super::{Operator, Scope, Untimely, key_types};
 use crate::error::{Context, Error, Result};
@@ -17,7 +17,6 @@ use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch, UInt32Array};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::SchemaRef;
 use arrow_select::take::take;
-use ef_proto::checkpoint::Contents;
 use ef_proto::plan::{self, Time};
 use ef_proto::schema::{RowKind, Schema};
 use foldhash::fast::RandomState;
@@ -45,6 +44,8 @@ enum First {
 }
 
 impl Entry for First {
+    const OWNER: &'static str = "first rows";
+
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             First::None => {}
@@ -208,12 +209,7 @@ impl Operator for FirstRow {
     }
 
     fn on_settled(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<()> {
-        loop {
-            let due = self.first.due(time, scope.store)?;
-            if due.is_empty() {
-                self.first.settle();
-                return Ok(());
-            }
+        while let Some(due) = self.first.due(time, scope.store)? {
             let mut leaving = Vec::with_capacity(due.len());
             for id in due {
                 if let First::Waits(time_ms, row) = self.first.change(id, |first| std::mem::replace(first, First::Left))
@@ -230,14 +226,15 @@ impl Operator for FirstRow {
                 self.emit(columns, leaving.len(), scope)?;
             }
         }
+        Ok(())
     }
 
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
-        self.first.on_clock(scope.now_ms, scope.store)
+    fn keyed(&self) -> Option<&dyn AnyState> {
+        Some(&self.first)
     }
 
-    fn clocked(&self) -> bool {
-        self.first.clocked()
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+        Some(&mut self.first)
     }
 
     fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
@@ -252,24 +249,12 @@ impl Operator for FirstRow {
                 Some((&VERSION, mut rest)) => watermarks.push(take_i64(&mut rest)?),
                 Some((&TOP_N, _)) if store.kind() == Kind::Disk => return self.take_over(store),
                 Some((&TOP_N, _)) => {}
-                _ => return Err(Error::corrupt("the state of first rows has an unknown form")),
+                _ => return Err(self.first.unknown_form()),
             }
         }
         // All old subtasks were at the same barrier.
         self.watermark = watermarks.into_iter().min().unwrap_or(i64::MIN);
         self.first.restore(store, blobs.is_empty())
-    }
-
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
-        self.first.spill(store)
-    }
-
-    fn contents(&self) -> Option<Contents> {
-        Some(self.first.contents())
-    }
-
-    fn memory_bytes(&self) -> usize {
-        self.first.memory_bytes()
     }
 
     fn untimely(&self) -> Untimely {

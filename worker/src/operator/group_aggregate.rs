@@ -8,7 +8,7 @@ mod changed;
 mod tests;
 
 use super::accumulate::Accumulators;
-use super::state::{KeyedState, Keys, Values};
+use super::state::{AnyState, KeyedState, Keys, Values};
 use super::{Operator, Scope, key_types};
 use crate::error::{Code, Context, Error, Result};
 use crate::keys::Selection;
@@ -20,7 +20,6 @@ use arrow_schema::SchemaRef;
 use arrow_select::concat::concat;
 use arrow_select::take::take;
 use changed::mark_changes;
-use ef_proto::checkpoint::Contents;
 use ef_proto::plan::{self, Aggregate};
 use ef_proto::schema::{RowKind, Schema};
 
@@ -36,6 +35,7 @@ struct Groups {
 }
 
 impl Values for Groups {
+    const OWNER: &'static str = "a group aggregate";
     const DATED: bool = false;
 
     fn resize(&mut self, slots: usize) {
@@ -256,12 +256,12 @@ impl Operator for GroupAggregate {
         Ok(())
     }
 
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
-        self.state.on_clock(scope.now_ms, scope.store)
+    fn keyed(&self) -> Option<&dyn AnyState> {
+        Some(&self.state)
     }
 
-    fn clocked(&self) -> bool {
-        self.state.clocked()
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+        Some(&mut self.state)
     }
 
     fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
@@ -276,7 +276,7 @@ impl Operator for GroupAggregate {
                     let arrived = u64::from_le_bytes(rest.try_into().expect("8 bytes"));
                     self.state.values.arrived = self.state.values.arrived.max(arrived);
                 }
-                _ => return Err(Error::corrupt("the state of a group aggregate has an unknown form")),
+                _ => return Err(self.state.unknown_form()),
             }
         }
         self.state.restore(store, blobs.is_empty())
@@ -286,10 +286,6 @@ impl Operator for GroupAggregate {
         self.state.spill(store)?;
         self.touched_in = Vec::new();
         Ok(())
-    }
-
-    fn contents(&self) -> Option<Contents> {
-        Some(self.state.contents())
     }
 
     fn memory_bytes(&self) -> usize {

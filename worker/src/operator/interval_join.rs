@@ -5,25 +5,21 @@
 
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
 use super::late_search::first_not;
+use super::state::AnyState;
 use super::window_assign::times_ms;
 use super::{Operator, Scope, Untimely, key_types};
-use crate::error::{Context, Error, Result};
+use crate::error::{Context, Result};
 use crate::expr::{EvalContext, Program};
 use crate::frame::BATCH_ROWS;
 use crate::keys::Selection;
-use crate::state::Store;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::SchemaRef;
 use arrow_select::take::take;
-use ef_proto::checkpoint::Contents;
 use ef_proto::plan::{self, JoinInterval, JoinKind};
 use ef_proto::schema::Schema;
 use std::collections::VecDeque;
-
-/// Version of the blob.
-const VERSION: u8 = 1;
 
 /// Bytes that a row takes beside its own.
 const OVERHEAD: usize = 32;
@@ -59,6 +55,8 @@ impl Rows {
 }
 
 impl Entry for Rows {
+    const OWNER: &'static str = "an interval join";
+
     fn put(&self, out: &mut Vec<u8>) {
         for rows in &self.sides {
             out.extend_from_slice(&(rows.len() as u32).to_le_bytes());
@@ -320,12 +318,7 @@ impl Operator for IntervalJoin {
     fn on_watermark(&mut self, watermark: i64, scope: &mut Scope<'_>) -> Result<()> {
         self.watermark = self.watermark.max(watermark);
         let watermark = self.watermark;
-        loop {
-            let due = self.rows.due(watermark, scope.store)?;
-            if due.is_empty() {
-                self.rows.settle();
-                return Ok(());
-            }
+        while let Some(due) = self.rows.due(watermark, scope.store)? {
             let mut alone: [Vec<Held>; 2] = Default::default();
             for id in due {
                 self.rows.change(id, |rows| {
@@ -343,6 +336,7 @@ impl Operator for IntervalJoin {
                 }
             }
         }
+        Ok(())
     }
 
     /// A row leaves when its counterpart comes, or when none can come any more.
@@ -350,28 +344,12 @@ impl Operator for IntervalJoin {
         self.keep_ms.into_iter().max().and_then(|keep_ms| u64::try_from(keep_ms).ok()).unwrap_or(0)
     }
 
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
-        self.rows.write(store)?;
-        Ok(vec![VERSION])
+    fn keyed(&self) -> Option<&dyn AnyState> {
+        Some(&self.rows)
     }
 
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
-        if blobs.iter().any(|blob| blob.as_slice() != [VERSION]) {
-            return Err(Error::corrupt("the state of an interval join has an unknown form"));
-        }
-        self.rows.restore(store, blobs.is_empty())
-    }
-
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
-        self.rows.spill(store)
-    }
-
-    fn contents(&self) -> Option<Contents> {
-        Some(self.rows.contents())
-    }
-
-    fn memory_bytes(&self) -> usize {
-        self.rows.memory_bytes()
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+        Some(&mut self.rows)
     }
 
     fn untimely(&self) -> Untimely {

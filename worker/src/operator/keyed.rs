@@ -11,6 +11,9 @@ use bytes::Buf;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub trait Entry: Default {
+    /// See [`Values::OWNER`].
+    const OWNER: &'static str;
+
     fn put(&self, out: &mut Vec<u8>);
     fn get(bytes: &mut &[u8]) -> Result<Self>;
     /// Nothing in it is worth keeping.
@@ -45,6 +48,7 @@ pub struct Entries<E> {
 }
 
 impl<E: Entry> Values for Entries<E> {
+    const OWNER: &'static str = E::OWNER;
     const NEEDED: bool = true;
 
     fn resize(&mut self, slots: usize) {
@@ -166,15 +170,20 @@ impl<E: Entry> KeyedState<Entries<E>> {
         made
     }
 
-    /// Some of the entries that are due at this event time; none when no more are. The operator changes each so that it is due
-    /// later, and settles, before it asks again: state that is larger than memory passes through it in pieces.
-    pub fn due(&mut self, until_ms: i64, store: &mut dyn Store) -> Result<Vec<u32>> {
+    /// Some of the entries that are due at this event time; None when no more are, and then the state is settled. The operator
+    /// changes each so that it is due later, and settles, before it asks again: state that is larger than memory passes through
+    /// it in pieces.
+    pub fn due(&mut self, until_ms: i64, store: &mut dyn Store) -> Result<Option<Vec<u32>>> {
         loop {
             let slots = self.values.due.range(..=until_ms).flat_map(|(_, slots)| slots);
             let slots: Vec<u32> = slots.copied().take(BATCH_ROWS).collect();
-            let keys = if slots.is_empty() { self.values.take_cold_due(until_ms) } else { vec![] };
+            if !slots.is_empty() {
+                return Ok(Some(slots));
+            }
+            let keys = self.values.take_cold_due(until_ms);
             if keys.is_empty() {
-                return Ok(slots);
+                self.settle();
+                return Ok(None);
             }
             let keys: Vec<&[u8]> = keys.iter().map(|key| &**key).collect();
             self.find_stored(&keys, store)?;

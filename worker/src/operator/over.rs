@@ -13,7 +13,7 @@ mod tests;
 
 pub use by_value::ByValue;
 
-use super::state::KeyedState;
+use super::state::{AnyState, KeyedState};
 use super::window_assign::times_ms;
 use super::{Operator, Scope, Untimely, key_types};
 use crate::error::{Context, Error, Result};
@@ -195,7 +195,7 @@ impl Operator for Over {
                 Some((&VERSION, time)) => time.try_into().map(i64::from_le_bytes).ok(),
                 _ => None,
             };
-            let time = time.ok_or_else(|| Error::corrupt("the state of an OVER window has an unknown form"))?;
+            let time = time.ok_or_else(|| self.state.unknown_form())?;
             watermark = Some(watermark.map_or(time, |least: i64| least.min(time)));
         }
         self.sorted_ms = watermark.unwrap_or(i64::MIN);

@@ -15,6 +15,7 @@ mod together;
 mod ways;
 
 use super::keyed::Keyed;
+use super::state::AnyState;
 use super::window_assign::times_ms;
 use super::{Operator, Scope, key_types};
 use crate::error::{Context, Error, Result};
@@ -25,7 +26,6 @@ use arrow_array::{Array, ArrayRef, RecordBatch};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::{SchemaRef, SortOptions};
 use arrow_select::concat::concat;
-use ef_proto::checkpoint::Contents;
 use ef_proto::plan::{self, Time};
 use ef_proto::schema::Schema;
 use items::{Current, Items};
@@ -130,18 +130,14 @@ impl Match {
 
     /// Time goes on without rows: the next one comes at `next_ms` at the earliest.
     fn expire(&mut self, next_ms: i64, scope: &mut Scope<'_>) -> Result<()> {
-        loop {
-            let due = self.rows.due(next_ms, scope.store)?;
-            if due.is_empty() {
-                self.rows.settle();
-                return Ok(());
-            }
+        while let Some(due) = self.rows.due(next_ms, scope.store)? {
             for id in due {
                 self.change(id, scope.now_ms, |runs, rules, _| runs.expire(rules, next_ms))?;
             }
             self.emit(scope)?;
             self.rows.settle();
         }
+        Ok(())
     }
 }
 
@@ -202,20 +198,16 @@ impl Operator for Match {
 
     fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
         if blobs.iter().any(|blob| !matches!(blob.as_slice(), [1..=VERSION])) {
-            return Err(Error::corrupt("the state of MATCH_RECOGNIZE has an unknown form"));
+            return Err(self.rows.unknown_form());
         }
         self.rows.restore(store, blobs.is_empty())
     }
 
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
-        self.rows.spill(store)
+    fn keyed(&self) -> Option<&dyn AnyState> {
+        Some(&self.rows)
     }
 
-    fn contents(&self) -> Option<Contents> {
-        Some(self.rows.contents())
-    }
-
-    fn memory_bytes(&self) -> usize {
-        self.rows.memory_bytes()
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+        Some(&mut self.rows)
     }
 }

@@ -8,7 +8,7 @@
 //! The sessions of a key that only the store has come back when it has a row, or when the time for which the store has a timer
 //! of it is near. [`cold`] has the layout of the state.
 
-use super::state::{KeyedState, Pieces};
+use super::state::{AnyState, KeyedState, Pieces};
 use super::window_aggregate::per_milli;
 use super::{Operator, Scope, Untimely, key_types};
 use crate::error::{Code, Context, Error, Result};
@@ -268,7 +268,7 @@ impl Operator for SessionAggregate {
     fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
         let mut watermark: Option<i64> = None;
         for blob in blobs {
-            let broken = || Error::corrupt("the state of a session aggregate has an unknown form");
+            let broken = || self.state.unknown_form();
             let [VERSION, rest @ ..] = blob.as_slice() else { return Err(broken()) };
             let (time, arrived) = rest.split_first_chunk::<8>().ok_or_else(broken)?;
             let time = i64::from_le_bytes(*time);

@@ -2,24 +2,20 @@
 //! has passed it, or has settled there; a version stays until a newer one has taken its place for all rows to come.
 
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
+use super::state::AnyState;
 use super::window_assign::times_ms;
 use super::{Operator, Scope, Untimely, key_types};
-use crate::error::{Context, Error, Result};
+use crate::error::{Context, Result};
 use crate::expr::{EvalContext, Program};
 use crate::keys::Selection;
-use crate::state::Store;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::SchemaRef;
 use arrow_select::take::take;
-use ef_proto::checkpoint::Contents;
 use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
-
-/// Version of the blob.
-const VERSION: u8 = 1;
 
 /// The time of a deletion that has none of its own, as by a record without a value: that of the newest version.
 const NEWEST: i64 = i64::MAX;
@@ -36,6 +32,8 @@ struct Rows {
 }
 
 impl Entry for Rows {
+    const OWNER: &'static str = "a temporal join";
+
     fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.waiting.len() as u32).to_le_bytes());
         for (time_ms, row) in &self.waiting {
@@ -139,12 +137,7 @@ impl TemporalJoin {
 
     /// Rows up to this time leave. No older ones follow, but late ones.
     fn leave(&mut self, until_ms: i64, scope: &mut Scope<'_>) -> Result<()> {
-        loop {
-            let due = self.rows.due(until_ms, scope.store)?;
-            if due.is_empty() {
-                self.rows.settle();
-                return Ok(());
-            }
+        while let Some(due) = self.rows.due(until_ms, scope.store)? {
             let mut leaving = Vec::new();
             for id in due {
                 self.rows.change(id, |rows| {
@@ -160,6 +153,7 @@ impl TemporalJoin {
             self.rows.settle();
             self.emit(leaving, scope)?;
         }
+        Ok(())
     }
 
     /// Rows that leave with their versions.
@@ -287,36 +281,12 @@ impl Operator for TemporalJoin {
         self.leave(time, scope)
     }
 
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
-        self.rows.on_clock(scope.now_ms, scope.store)
+    fn keyed(&self) -> Option<&dyn AnyState> {
+        Some(&self.rows)
     }
 
-    fn clocked(&self) -> bool {
-        self.rows.clocked()
-    }
-
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
-        self.rows.write(store)?;
-        Ok(vec![VERSION])
-    }
-
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
-        if blobs.iter().any(|blob| blob.as_slice() != [VERSION]) {
-            return Err(Error::corrupt("the state of a temporal join has an unknown form"));
-        }
-        self.rows.restore(store, blobs.is_empty())
-    }
-
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
-        self.rows.spill(store)
-    }
-
-    fn contents(&self) -> Option<Contents> {
-        Some(self.rows.contents())
-    }
-
-    fn memory_bytes(&self) -> usize {
-        self.rows.memory_bytes()
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+        Some(&mut self.rows)
     }
 
     fn untimely(&self) -> Untimely {

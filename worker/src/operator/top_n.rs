@@ -8,27 +8,22 @@
 //! first again, unless its events may come more than once: then a key has one row, the last. State: key group u16 BE, the key's
 //! bytes → last update i64, then for each row the length of its order u32, its own u32, both in Arrow's row format.
 
-use super::state::{KeyedState, Keys, Values};
+use super::state::{AnyState, KeyedState, Keys, Values};
 use super::{Operator, Scope, key_types};
 use crate::error::{Code, Context, Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::Selection;
-use crate::state::Store;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::{SchemaRef, SortOptions};
 use bytes::Buf;
-use ef_proto::checkpoint::Contents;
 use ef_proto::plan::{self, Time};
 use ef_proto::schema::{RowKind, Schema};
 use foldhash::fast::RandomState;
 use std::collections::HashSet;
 use std::sync::Arc;
-
-/// Version of the blob.
-const VERSION: u8 = 1;
 
 /// Bytes that a row takes beside its own.
 const OVERHEAD: usize = 56;
@@ -57,6 +52,8 @@ struct Ranked {
 }
 
 impl Values for Ranked {
+    const OWNER: &'static str = "a Top-N";
+
     fn resize(&mut self, slots: usize) {
         self.rows.resize_with(slots, Vec::new);
     }
@@ -298,36 +295,12 @@ impl Operator for TopN {
         Ok(())
     }
 
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
-        self.state.on_clock(scope.now_ms, scope.store)
+    fn keyed(&self) -> Option<&dyn AnyState> {
+        Some(&self.state)
     }
 
-    fn clocked(&self) -> bool {
-        self.state.clocked()
-    }
-
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
-        self.state.write(store)?;
-        Ok(vec![VERSION])
-    }
-
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
-        if blobs.iter().any(|blob| blob != &[VERSION]) {
-            return Err(Error::corrupt("the state of a Top-N has an unknown form"));
-        }
-        self.state.restore(store, blobs.is_empty())
-    }
-
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
-        self.state.spill(store)
-    }
-
-    fn contents(&self) -> Option<Contents> {
-        Some(self.state.contents())
-    }
-
-    fn memory_bytes(&self) -> usize {
-        self.state.memory_bytes()
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+        Some(&mut self.state)
     }
 }
 

@@ -2,12 +2,12 @@
 //! are forgotten.
 
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
+use super::state::AnyState;
 use super::window_assign::times_ms;
 use super::{Operator, Scope, Untimely, key_types};
 use crate::error::{Code, Context, Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::Selection;
-use crate::state::Store;
 use crate::time::Wall;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use arrow_row::{RowConverter, SortField};
@@ -16,9 +16,6 @@ use ef_proto::checkpoint::Contents;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
 use std::sync::Arc;
-
-/// Version of the blob.
-const VERSION: u8 = 1;
 
 /// Bytes that a row takes beside its own.
 const OVERHEAD: usize = 48;
@@ -32,6 +29,8 @@ struct First {
 }
 
 impl Entry for First {
+    const OWNER: &'static str = "the first rows of windows";
+
     fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.due_ms.to_le_bytes());
         out.extend_from_slice(&(self.rows.len() as u32).to_le_bytes());
@@ -152,12 +151,7 @@ impl Operator for WindowTopN {
 
     fn on_watermark(&mut self, watermark: i64, scope: &mut Scope<'_>) -> Result<()> {
         self.watermark = self.watermark.max(watermark);
-        loop {
-            let due = self.first.due(watermark, scope.store)?;
-            if due.is_empty() {
-                self.first.settle();
-                return Ok(());
-            }
+        while let Some(due) = self.first.due(watermark, scope.store)? {
             let mut leaving = Vec::new();
             for id in due {
                 let rows = self.first.change(id, |first| std::mem::take(&mut first.rows));
@@ -167,32 +161,21 @@ impl Operator for WindowTopN {
             self.first.settle();
             self.emit(&leaving, scope)?;
         }
+        Ok(())
     }
 
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
-        self.first.write(store)?;
-        Ok(vec![VERSION])
+    fn keyed(&self) -> Option<&dyn AnyState> {
+        Some(&self.first)
     }
 
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
-        if blobs.iter().any(|blob| blob.as_slice() != [VERSION]) {
-            return Err(Error::corrupt("the state of the first rows of windows has an unknown form"));
-        }
-        self.first.restore(store, blobs.is_empty())
-    }
-
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
-        self.first.spill(store)
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+        Some(&mut self.first)
     }
 
     fn contents(&self) -> Option<Contents> {
         // The window is a part of the key.
         let Contents { keys, at_least, .. } = self.first.contents();
         Some(Contents { windows: keys, at_least, ..Contents::default() })
-    }
-
-    fn memory_bytes(&self) -> usize {
-        self.first.memory_bytes()
     }
 
     fn untimely(&self) -> Untimely {

@@ -7,21 +7,17 @@ use crate::error::{Code, Context, Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::Selection;
 use crate::operator::keyed::{Entry, Keyed, put_bytes, take_bytes, take_u32};
+use crate::operator::state::AnyState;
 use crate::operator::{Operator, Scope, key_types};
-use crate::state::Store;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{Array, ArrayRef, Int8Array, RecordBatch};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::{SchemaRef, SortOptions};
 use arrow_select::concat::concat;
-use ef_proto::checkpoint::Contents;
 use ef_proto::plan::{self, FrameUnit};
 use ef_proto::schema::{RowKind, Schema};
 use std::collections::BTreeMap;
-
-/// Version of the blob.
-const VERSION: u8 = 1;
 
 /// Bytes that a row takes beside its own.
 const OVERHEAD: usize = 48;
@@ -48,6 +44,8 @@ struct Sorted {
 }
 
 impl Entry for Sorted {
+    const OWNER: &'static str = "an OVER window by value";
+
     fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.rows.len() as u32).to_le_bytes());
         for Held { order, row, result } in &self.rows {
@@ -261,36 +259,12 @@ impl Operator for ByValue {
         self.emit(&changes, scope)
     }
 
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
-        self.sorted.on_clock(scope.now_ms, scope.store)
+    fn keyed(&self) -> Option<&dyn AnyState> {
+        Some(&self.sorted)
     }
 
-    fn clocked(&self) -> bool {
-        self.sorted.clocked()
-    }
-
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
-        self.sorted.write(store)?;
-        Ok(vec![VERSION])
-    }
-
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
-        if blobs.iter().any(|blob| blob.as_slice() != [VERSION]) {
-            return Err(Error::corrupt("the state of an OVER window by value has an unknown form"));
-        }
-        self.sorted.restore(store, blobs.is_empty())
-    }
-
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
-        self.sorted.spill(store)
-    }
-
-    fn contents(&self) -> Option<Contents> {
-        Some(self.sorted.contents())
-    }
-
-    fn memory_bytes(&self) -> usize {
-        self.sorted.memory_bytes()
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+        Some(&mut self.sorted)
     }
 }
 

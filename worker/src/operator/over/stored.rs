@@ -135,6 +135,7 @@ impl Groups {
 }
 
 impl Values for Groups {
+    const OWNER: &'static str = "an OVER window";
     const NEEDED: bool = true;
 
     fn resize(&mut self, slots: usize) {

@@ -24,6 +24,8 @@ fn take_byte(bytes: &mut &[u8]) -> Result<u8> {
 }
 
 impl Entry for Runs {
+    const OWNER: &'static str = "MATCH_RECOGNIZE";
+
     fn put(&self, out: &mut Vec<u8>) {
         let (kind, lists) = match &self.kind {
             Kind::New | Kind::Rows | Kind::Together(..) => (ROWS, None),

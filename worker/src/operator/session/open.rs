@@ -245,6 +245,7 @@ impl Sessions {
 }
 
 impl Values for Sessions {
+    const OWNER: &'static str = "a session aggregate";
     const PREFIX: &'static [u8] = &[cold::SESSIONS];
     const DATED: bool = false;
 

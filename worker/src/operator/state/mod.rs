@@ -24,6 +24,9 @@ use ef_proto::schema::DataType;
 
 /// What an operator keeps of its keys, by their slots.
 pub trait Values {
+    /// The operator, for messages: `a Top-N`.
+    const OWNER: &'static str;
+
     /// What stands before the key in the store.
     const PREFIX: &'static [u8] = &[];
 
@@ -90,6 +93,31 @@ pub trait Values {
     }
 
     fn memory_bytes(&self) -> usize;
+}
+
+/// A [`KeyedState`] without the type of its values: what clock, checkpoints and the memory limit need of it.
+pub trait AnyState {
+    /// Forgets the keys that have expired.
+    fn on_clock(&mut self, now_ms: i64, store: &mut dyn Store) -> Result<()>;
+
+    /// Whether [`AnyState::on_clock`] has anything to do.
+    fn clocked(&self) -> bool;
+
+    /// Puts what the store lacks into it.
+    fn write(&mut self, store: &mut dyn Store) -> Result<()>;
+
+    /// Before the first row. `fresh`: the job has no state yet.
+    fn restore(&mut self, store: &mut dyn Store, fresh: bool) -> Result<()>;
+
+    /// Moves all values to the store.
+    fn spill(&mut self, store: &mut dyn Store) -> Result<()>;
+
+    fn contents(&self) -> Contents;
+
+    fn memory_bytes(&self) -> usize;
+
+    /// The error for a blob that the operator cannot read.
+    fn unknown_form(&self) -> Error;
 }
 
 /// When keys expire: a time after their last change, by the processing clock.
@@ -264,8 +292,54 @@ impl<V: Values> KeyedState<V> {
         }
     }
 
-    /// Forgets the keys that have expired.
-    pub fn on_clock(&mut self, now_ms: i64, store: &mut dyn Store) -> Result<()> {
+    /// A step of the walk over keys that only the store has: those go that are over.
+    pub fn sweep(&mut self, ttl_ms: u64, store: &mut dyn Store) -> Result<()> {
+        let (values, lifetime) = (&self.values, &self.lifetime);
+        self.keys.sweep(lifetime.now_ms, ttl_ms, store, &|_, value| values.is_over(value, lifetime))
+    }
+
+    #[inline]
+    pub fn is_live(&self, slot: u32) -> bool {
+        self.flags[slot as usize] & LIVE != 0
+    }
+
+    fn put(&self, slot: u32, out: &mut Vec<u8>) {
+        self.values.put(slot, self.changed_ms.get(slot as usize).copied().unwrap_or(0), out);
+    }
+
+    fn take_in(&mut self, entries: &[(Vec<u8>, Vec<u8>)]) -> Result<()> {
+        let keys = entries.iter().filter_map(|(key, _)| self.keys.of_store_key(key).transpose());
+        let slots = self.keys.find_encoded(&keys.collect::<Result<Vec<_>>>()?)?;
+        self.make_room();
+        slots.iter().zip(entries).try_for_each(|(slot, (_, value))| self.load(*slot, value))?;
+        self.settle();
+        Ok(())
+    }
+
+    /// Moves all values to the store, but keeps these in memory, too.
+    pub fn spill_but(&mut self, slots: impl IntoIterator<Item = u32>, store: &mut dyn Store) -> Result<()> {
+        let entry = |slot| {
+            let (mut key, mut value) = (Vec::new(), Vec::new());
+            self.keys.store_key(slot, &mut key);
+            self.put(slot, &mut value);
+            (key, value)
+        };
+        let kept: Vec<_> = slots.into_iter().map(entry).collect();
+        self.spill(store)?;
+        self.take_in(&kept)
+    }
+
+    pub fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    pub fn now_ms(&self) -> i64 {
+        self.lifetime.now_ms
+    }
+}
+
+impl<V: Values> AnyState for KeyedState<V> {
+    fn on_clock(&mut self, now_ms: i64, store: &mut dyn Store) -> Result<()> {
         self.tick(now_ms);
         let Lifetime { ttl_ms: Some(ttl_ms), now_ms, .. } = self.lifetime else { return Ok(()) };
         if now_ms >= self.next_expiry_ms {
@@ -280,24 +354,11 @@ impl<V: Values> KeyedState<V> {
         self.sweep(ttl_ms, store)
     }
 
-    /// A step of the walk over keys that only the store has: those go that are over.
-    pub fn sweep(&mut self, ttl_ms: u64, store: &mut dyn Store) -> Result<()> {
-        let (values, lifetime) = (&self.values, &self.lifetime);
-        self.keys.sweep(lifetime.now_ms, ttl_ms, store, &|_, value| values.is_over(value, lifetime))
-    }
-
-    /// Whether [`KeyedState::on_clock`] has anything to do.
-    pub fn clocked(&self) -> bool {
+    fn clocked(&self) -> bool {
         self.lifetime.ttl_ms.is_some()
     }
 
-    #[inline]
-    pub fn is_live(&self, slot: u32) -> bool {
-        self.flags[slot as usize] & LIVE != 0
-    }
-
-    /// Puts what the store lacks into it.
-    pub fn write(&mut self, store: &mut dyn Store) -> Result<()> {
+    fn write(&mut self, store: &mut dyn Store) -> Result<()> {
         self.keys.delete(store)?;
         let slots = 0..self.flags.len() as u32;
         let mut value = Vec::new();
@@ -326,12 +387,7 @@ impl<V: Values> KeyedState<V> {
         Ok(())
     }
 
-    fn put(&self, slot: u32, out: &mut Vec<u8>) {
-        self.values.put(slot, self.changed_ms.get(slot as usize).copied().unwrap_or(0), out);
-    }
-
-    /// Before the first row. `fresh`: the job has no state yet.
-    pub fn restore(&mut self, store: &mut dyn Store, fresh: bool) -> Result<()> {
+    fn restore(&mut self, store: &mut dyn Store, fresh: bool) -> Result<()> {
         self.keys.restore(store, fresh);
         let (is_on_disk, mut pieces) = (self.keys.is_on_disk(), Pieces::all());
         if is_on_disk && (fresh || !V::NEEDED) {
@@ -347,17 +403,7 @@ impl<V: Values> KeyedState<V> {
         Ok(())
     }
 
-    fn take_in(&mut self, entries: &[(Vec<u8>, Vec<u8>)]) -> Result<()> {
-        let keys = entries.iter().filter_map(|(key, _)| self.keys.of_store_key(key).transpose());
-        let slots = self.keys.find_encoded(&keys.collect::<Result<Vec<_>>>()?)?;
-        self.make_room();
-        slots.iter().zip(entries).try_for_each(|(slot, (_, value))| self.load(*slot, value))?;
-        self.settle();
-        Ok(())
-    }
-
-    /// Moves all values to the store.
-    pub fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
+    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
         self.write(store)?;
         self.values.clear(&self.keys)?;
         self.keys.clear()?;
@@ -365,33 +411,16 @@ impl<V: Values> KeyedState<V> {
         Ok(())
     }
 
-    /// Moves all values to the store, but keeps these in memory, too.
-    pub fn spill_but(&mut self, slots: impl IntoIterator<Item = u32>, store: &mut dyn Store) -> Result<()> {
-        let entry = |slot| {
-            let (mut key, mut value) = (Vec::new(), Vec::new());
-            self.keys.store_key(slot, &mut key);
-            self.put(slot, &mut value);
-            (key, value)
-        };
-        let kept: Vec<_> = slots.into_iter().map(entry).collect();
-        self.spill(store)?;
-        self.take_in(&kept)
-    }
-
-    pub fn keys(&self) -> &Keys {
-        &self.keys
-    }
-
-    pub fn now_ms(&self) -> i64 {
-        self.lifetime.now_ms
-    }
-
-    pub fn contents(&self) -> Contents {
+    fn contents(&self) -> Contents {
         let (keys, rows) = (self.keys.len() as u64, self.values.rows() as u64);
         Contents { windows: 0, keys, rows, at_least: self.keys.is_cold() }
     }
 
-    pub fn memory_bytes(&self) -> usize {
+    fn memory_bytes(&self) -> usize {
         self.keys.memory_bytes() + self.values.memory_bytes() + self.flags.capacity() + self.changed_ms.capacity() * 8
+    }
+
+    fn unknown_form(&self) -> Error {
+        Error::corrupt(format!("the state of {} has an unknown form", V::OWNER))
     }
 }

@@ -14,6 +14,8 @@ use std::sync::Arc;
 struct Numbers(Vec<i64>);
 
 impl Values for Numbers {
+    const OWNER: &'static str = "numbers";
+
     fn resize(&mut self, slots: usize) {
         self.0.resize(slots, 0);
     }
