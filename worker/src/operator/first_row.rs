@@ -6,6 +6,7 @@
 //! ([`super::top_n`]): all of them have left.
 
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64};
+use super::row_format::RowFormat;
 use super::state::{AnyState, Pieces};
 use super::window_assign::times_ms;
 use super::{Operator, Scope, Untimely, key_types};
@@ -14,7 +15,6 @@ use crate::frame::BATCH_ROWS;
 use crate::keys::Selection;
 use crate::state::{Kind, Store};
 use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch, UInt32Array};
-use arrow_row::{RowConverter, SortField};
 use arrow_schema::SchemaRef;
 use arrow_select::take::take;
 use ef_proto::plan::{self, Time};
@@ -90,7 +90,7 @@ pub struct FirstRow {
     numbered: bool,
     output: SchemaRef,
     first: Keyed<First>,
-    rows: RowConverter,
+    rows: RowFormat,
     watermark: i64,
     untimely: Untimely,
 }
@@ -103,14 +103,13 @@ impl FirstRow {
         output: &Schema,
         max_parallelism: u16,
     ) -> Result<FirstRow> {
-        let all = input.fields.iter().map(|field| SortField::new(field.ty.to_arrow())).collect();
         Ok(FirstRow {
             keys: plan.keys.clone(),
             time,
             numbered: plan.numbered,
             output: output.to_arrow(),
             first: Keyed::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
-            rows: RowConverter::new(all).invalid(|| "rows with these columns cannot wait".into())?,
+            rows: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot wait".into())?,
             watermark: i64::MIN,
             untimely: Untimely::default(),
         })
@@ -164,7 +163,7 @@ impl FirstRow {
         let mut best: Vec<(u32, (i64, u32))> = best.into_iter().collect();
         best.sort_unstable_by_key(|(_, (_, row))| *row);
         let columns = picked(batch, best.iter().map(|(_, (_, row))| *row).collect())?;
-        let rows = self.rows.convert_columns(&columns).internal(|| "encoding rows".into())?;
+        let rows = self.rows.encode(&columns, "encoding rows")?;
         for (row, (id, (time_ms, _))) in rows.iter().zip(best) {
             let kept = First::Waits(time_ms, row.as_ref().into());
             self.first.change(id, |first| *first = kept);
@@ -220,9 +219,7 @@ impl Operator for FirstRow {
             self.first.settle();
             leaving.sort_by_key(|(time_ms, _)| *time_ms);
             for leaving in leaving.chunks(BATCH_ROWS) {
-                let parser = self.rows.parser();
-                let rows = leaving.iter().map(|(_, row)| parser.parse(row));
-                let columns = self.rows.convert_rows(rows).corrupt(|| "first rows in the state".into())?;
+                let columns = self.rows.decode(leaving.iter().map(|(_, row)| &**row), "first rows")?;
                 self.emit(columns, leaving.len(), scope)?;
             }
         }

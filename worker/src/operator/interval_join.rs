@@ -5,6 +5,7 @@
 
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
 use super::late_search::first_not;
+use super::row_format::RowFormat;
 use super::state::AnyState;
 use super::window_assign::times_ms;
 use super::{Operator, Scope, Untimely, key_types};
@@ -14,7 +15,6 @@ use crate::frame::BATCH_ROWS;
 use crate::keys::Selection;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
-use arrow_row::{RowConverter, SortField};
 use arrow_schema::SchemaRef;
 use arrow_select::take::take;
 use ef_proto::plan::{self, JoinInterval, JoinKind};
@@ -112,7 +112,7 @@ pub struct IntervalJoin {
     keep_ms: [i64; 2],
     output: SchemaRef,
     rows: Keyed<Rows>,
-    converters: [RowConverter; 2],
+    converters: [RowFormat; 2],
     schemas: [SchemaRef; 2],
     filter: Option<Program>,
     watermark: i64,
@@ -130,10 +130,8 @@ impl IntervalJoin {
     ) -> Result<IntervalJoin> {
         let keys: [Vec<usize>; 2] =
             [plan.keys.iter().map(|pair| pair.0).collect(), plan.keys.iter().map(|pair| pair.1).collect()];
-        let converter = |schema: &Schema| {
-            let fields = schema.fields.iter().map(|field| SortField::new(field.ty.to_arrow())).collect();
-            RowConverter::new(fields).invalid(|| "rows with these columns cannot be kept".into())
-        };
+        let converter =
+            |schema: &Schema| RowFormat::of(&schema.fields).invalid(|| "rows with these columns cannot be kept".into());
         let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
         Ok(IntervalJoin {
             kind: plan.kind,
@@ -166,9 +164,7 @@ impl IntervalJoin {
     }
 
     fn decode<'a>(&self, side: usize, rows: impl Iterator<Item = &'a [u8]>) -> Result<Vec<ArrayRef>> {
-        let parser = self.converters[side].parser();
-        let rows = rows.map(|row| parser.parse(row));
-        self.converters[side].convert_rows(rows).corrupt(|| "rows of an interval join in the state".into())
+        self.converters[side].decode(rows, "rows of an interval join")
     }
 
     /// The pairs that fulfil the condition leave. `met`: whether a row of the batch has met one.
@@ -289,7 +285,7 @@ impl Operator for IntervalJoin {
             }
         }
         self.meet(side, &batch, &mut pairs, &mut met, scope)?;
-        let encoded = self.converters[side].convert_columns(batch.columns()).internal(|| "encoding rows".into())?;
+        let encoded = self.converters[side].encode(batch.columns(), "encoding rows")?;
         let is_outer = self.is_outer(side);
         let mut alone: Vec<u32> = Vec::new();
         if is_outer {

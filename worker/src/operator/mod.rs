@@ -26,6 +26,7 @@ mod map_store;
 pub mod over;
 pub mod pattern;
 pub mod predict;
+mod row_format;
 pub mod session;
 pub mod shared_join;
 mod state;

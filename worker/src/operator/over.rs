@@ -13,6 +13,7 @@ mod tests;
 
 pub use by_value::ByValue;
 
+use super::row_format::RowFormat;
 use super::state::{AnyState, KeyedState};
 use super::window_assign::times_ms;
 use super::{Operator, Scope, Untimely, key_types};
@@ -21,8 +22,7 @@ use crate::frame::END_OF_TIME;
 use crate::keys::Selection;
 use crate::state::Store;
 use arrow_array::{ArrayRef, RecordBatch};
-use arrow_row::{RowConverter, SortField};
-use arrow_schema::{SchemaRef, SortOptions};
+use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::Contents;
 use ef_proto::plan::{self, Time};
 use ef_proto::schema::Schema;
@@ -41,7 +41,7 @@ pub struct Over {
     output: SchemaRef,
     state: KeyedState<Groups>,
     /// By which rows of equal time leave. None: as they came.
-    ties: Option<RowConverter>,
+    ties: Option<RowFormat>,
     /// No row at or before this time follows, but late ones.
     watermark: i64,
     /// The time of the newest row that has left, for [`plan::Over::sorts`].
@@ -56,18 +56,13 @@ pub struct Over {
 
 impl Over {
     pub fn new(plan: &plan::Over, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<Over> {
-        let fields = input.fields.iter().map(|field| SortField::new(field.ty.to_arrow())).collect();
-        let tie = |by: &plan::Order| {
-            let options = SortOptions { descending: by.descending, nulls_first: by.nulls_first };
-            SortField::new_with_options(input.fields[by.column].ty.to_arrow(), options)
-        };
-        let converter = RowConverter::new(fields).invalid(|| "rows with these columns cannot wait".into())?;
+        let converter = RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot wait".into())?;
         let groups = Groups::new(plan, converter)?;
         let lag = |call: &plan::OverCall| match call {
             plan::OverCall::Lag(lag) => lag.offset as usize,
             plan::OverCall::Framed(_) => 0,
         };
-        let ties = (!plan.ties.is_empty()).then(|| RowConverter::new(plan.ties.iter().map(tie).collect()));
+        let ties = (!plan.ties.is_empty()).then(|| RowFormat::ordered(&plan.ties, input));
         Ok(Over {
             output: output.to_arrow(),
             state: KeyedState::of(groups, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,

@@ -15,6 +15,7 @@ mod together;
 mod ways;
 
 use super::keyed::Keyed;
+use super::row_format::RowFormat;
 use super::state::AnyState;
 use super::window_assign::times_ms;
 use super::{Operator, Scope, key_types};
@@ -23,8 +24,7 @@ use crate::frame::{BATCH_ROWS, END_OF_TIME};
 use crate::keys::Selection;
 use crate::state::Store;
 use arrow_array::{Array, ArrayRef, RecordBatch};
-use arrow_row::{RowConverter, SortField};
-use arrow_schema::{SchemaRef, SortOptions};
+use arrow_schema::SchemaRef;
 use arrow_select::concat::concat;
 use ef_proto::plan::{self, Time};
 use ef_proto::schema::Schema;
@@ -43,7 +43,7 @@ pub struct Match {
     rows: Keyed<Runs>,
     items: Items,
     /// Of rows that come with equal times: by what they are sorted.
-    ties: Option<RowConverter>,
+    ties: Option<RowFormat>,
     matches: Vec<Found>,
     /// How many those are.
     waiting: usize,
@@ -58,12 +58,7 @@ struct Found {
 
 impl Match {
     pub fn new(plan: &plan::Match, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<Match> {
-        let ties = plan.ties.iter().filter_map(|order| {
-            let options = SortOptions { descending: order.descending, nulls_first: order.nulls_first };
-            Some(SortField::new_with_options(input.fields.get(order.column)?.ty.to_arrow(), options))
-        });
-        let ties: Vec<SortField> = ties.collect();
-        let converter = (!ties.is_empty()).then(|| RowConverter::new(ties)).transpose();
+        let converter = (!plan.ties.is_empty()).then(|| RowFormat::ordered(&plan.ties, input)).transpose();
         Ok(Match {
             output: output.to_arrow(),
             rules: Rules::new(plan),
@@ -122,7 +117,7 @@ impl Match {
         let mut order: Vec<usize> = (0..batch.num_rows()).filter(|row| times[*row].is_some()).collect();
         if let Some(converter) = &self.ties {
             let columns: Vec<ArrayRef> = self.plan.ties.iter().map(|by| batch.column(by.column).clone()).collect();
-            let ties = converter.convert_columns(&columns).internal(|| "rows of equal time".into())?;
+            let ties = converter.encode(&columns, "rows of equal time")?;
             order.sort_by(|a, b| times[*a].cmp(&times[*b]).then_with(|| ties.row(*a).cmp(&ties.row(*b))));
         }
         Ok(order)

@@ -5,6 +5,7 @@
 //! the first barrier, and in a job without checkpoints, they count at once.
 
 use super::keyed::{put_bytes, take_bytes, take_u32};
+use super::row_format::RowFormat;
 use super::{Operator, Scope};
 use crate::error::{Context, Error, Result};
 use crate::expr::{EvalContext, Program};
@@ -12,7 +13,6 @@ use crate::state::Store;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
-use arrow_row::{RowConverter, SortField};
 use arrow_schema::SchemaRef;
 use arrow_select::take::take;
 use ef_proto::checkpoint::Contents;
@@ -48,10 +48,10 @@ pub struct SharedJoin {
     /// Rows by primary key, both in Arrow's row format.
     rows: BTreeMap<Box<[u8]>, Box<[u8]>>,
     bytes: usize,
-    keys: RowConverter,
-    values: RowConverter,
+    keys: RowFormat,
+    values: RowFormat,
     /// By the columns of the join's equal pairs; the left ones have the same types.
-    equal: RowConverter,
+    equal: RowFormat,
     primary: Vec<usize>,
     /// Rows without a primary key have their number as key, so that all stay. None of them is taken back.
     next_number: u64,
@@ -76,8 +76,8 @@ impl SharedJoin {
     ) -> Result<SharedJoin> {
         let right = Schema::new(right.fields[..right.len() - 1].to_vec());
         let converter = |columns: &mut dyn Iterator<Item = usize>| {
-            let fields = columns.map(|column| SortField::new(right.fields[column].ty.to_arrow())).collect();
-            RowConverter::new(fields).invalid(|| "rows with these columns cannot be kept".into())
+            RowFormat::of(columns.map(|column| &right.fields[column]))
+                .invalid(|| "rows with these columns cannot be kept".into())
         };
         let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
         Ok(SharedJoin {
@@ -107,10 +107,10 @@ impl SharedJoin {
             true => None,
             false => {
                 let key: Vec<ArrayRef> = self.primary.iter().map(|column| batch.column(*column).clone()).collect();
-                Some(self.keys.convert_columns(&key).internal(|| "encoding keys".into())?)
+                Some(self.keys.encode(&key, "encoding keys")?)
             }
         };
-        let rows = self.values.convert_columns(&batch.columns()[..width]).internal(|| "encoding rows".into())?;
+        let rows = self.values.encode(&batch.columns()[..width], "encoding rows")?;
         let kinds = batch.column(width).as_primitive::<Int8Type>().values();
         for (row, kind) in kinds.iter().enumerate() {
             let value = match RowKind::from_i8(*kind) {
@@ -153,13 +153,11 @@ impl SharedJoin {
     }
 
     fn make_table(&mut self) -> Result<()> {
-        let parser = self.values.parser();
-        let rows = self.rows.values().map(|row| parser.parse(row));
-        let columns = self.values.convert_rows(rows).corrupt(|| "rows of a shared table in the state".into())?;
+        let columns = self.values.decode(self.rows.values().map(|row| &**row), "rows of a shared table")?;
         let mut places: HashMap<Box<[u8]>, Vec<u32>> = HashMap::new();
         if !self.plan.keys.is_empty() {
             let equal: Vec<ArrayRef> = self.plan.keys.iter().map(|(_, right)| columns[*right].clone()).collect();
-            let keys = self.equal.convert_columns(&equal).internal(|| "encoding keys".into())?;
+            let keys = self.equal.encode(&equal, "encoding keys")?;
             for row in (0..keys.num_rows()).filter(|row| equal.iter().all(|column| column.is_valid(*row))) {
                 places.entry(keys.row(row).as_ref().into()).or_default().push(row as u32);
             }
@@ -178,7 +176,7 @@ impl SharedJoin {
         let equal: Vec<ArrayRef> = self.plan.keys.iter().map(|(left, _)| batch.column(*left).clone()).collect();
         let keys = match equal.is_empty() {
             true => None,
-            false => Some(self.equal.convert_columns(&equal).internal(|| "encoding keys".into())?),
+            false => Some(self.equal.encode(&equal, "encoding keys")?),
         };
         let candidates = |row: usize| match &keys {
             None => all.as_slice(),

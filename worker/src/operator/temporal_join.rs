@@ -2,6 +2,7 @@
 //! has passed it, or has settled there; a version stays until a newer one has taken its place for all rows to come.
 
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
+use super::row_format::RowFormat;
 use super::state::AnyState;
 use super::window_assign::times_ms;
 use super::{Operator, Scope, Untimely, key_types};
@@ -11,7 +12,6 @@ use crate::keys::Selection;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
-use arrow_row::{RowConverter, SortField};
 use arrow_schema::SchemaRef;
 use arrow_select::take::take;
 use ef_proto::plan;
@@ -102,7 +102,7 @@ pub struct TemporalJoin {
     output: SchemaRef,
     rows: Keyed<Rows>,
     /// The row formats of the left input and of the right one, without `_op`.
-    converters: [RowConverter; 2],
+    converters: [RowFormat; 2],
     filter: Option<Program>,
     watermark: i64,
     /// Late rows are left rows whose versions may have left before they came.
@@ -119,10 +119,8 @@ impl TemporalJoin {
     ) -> Result<TemporalJoin> {
         let keys: Vec<usize> = plan.keys.iter().map(|(left, _)| *left).collect();
         let right = Schema::new(right.fields[..right.len() - 1].to_vec());
-        let converter = |schema: &Schema| {
-            let fields = schema.fields.iter().map(|field| SortField::new(field.ty.to_arrow())).collect();
-            RowConverter::new(fields).invalid(|| "rows with these columns cannot be kept".into())
-        };
+        let converter =
+            |schema: &Schema| RowFormat::of(&schema.fields).invalid(|| "rows with these columns cannot be kept".into());
         let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
         Ok(TemporalJoin {
             output: output.to_arrow(),
@@ -162,13 +160,9 @@ impl TemporalJoin {
             return Ok(());
         }
         leaving.sort_by_key(|(time_ms, ..)| *time_ms);
-        let decode = |side: usize, rows: &mut dyn Iterator<Item = &Box<[u8]>>| {
-            let parser = self.converters[side].parser();
-            let rows = rows.map(|row| parser.parse(row));
-            self.converters[side].convert_rows(rows).corrupt(|| "rows of a temporal join in the state".into())
-        };
-        let mut columns = decode(0, &mut leaving.iter().map(|(_, row, _)| row))?;
-        let versions = decode(1, &mut leaving.iter().filter_map(|(.., version)| version.as_ref()))?;
+        let ([left, right], what) = (&self.converters, "rows of a temporal join");
+        let mut columns = left.decode(leaving.iter().map(|(_, row, _)| &**row), what)?;
+        let versions = right.decode(leaving.iter().filter_map(|(.., version)| version.as_deref()), what)?;
         let mut count = 0;
         let place = |(.., version): &Leaving| {
             count += u32::from(version.is_some());
@@ -226,8 +220,7 @@ impl Operator for TemporalJoin {
             .collect();
         let ids = self.rows.find(&keys, Selection::Some(&there), scope.store)?;
         let width = batch.num_columns() - input;
-        let encoded = self.converters[input].convert_columns(&batch.columns()[..width]);
-        let encoded = encoded.internal(|| "encoding rows".into())?;
+        let encoded = self.converters[input].encode(&batch.columns()[..width], "encoding rows")?;
         let kinds = (input == 1).then(|| batch.column(width).as_primitive::<Int8Type>().values());
         for (row, id) in there.iter().zip(ids) {
             let row = *row as usize;

@@ -8,6 +8,7 @@
 //! first again, unless its events may come more than once: then a key has one row, the last. State: key group u16 BE, the key's
 //! bytes → last update i64, then for each row the length of its order u32, its own u32, both in Arrow's row format.
 
+use super::row_format::RowFormat;
 use super::state::{AnyState, KeyedState, Keys, Values};
 use super::{Operator, Scope, key_types};
 use crate::error::{Code, Context, Error, Result};
@@ -16,8 +17,7 @@ use crate::keys::Selection;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch};
-use arrow_row::{RowConverter, SortField};
-use arrow_schema::{SchemaRef, SortOptions};
+use arrow_schema::SchemaRef;
 use bytes::Buf;
 use ef_proto::plan::{self, Time};
 use ef_proto::schema::{RowKind, Schema};
@@ -109,24 +109,20 @@ pub struct TopN {
     limit: usize,
     output: SchemaRef,
     state: KeyedState<Ranked>,
-    orders: RowConverter,
-    rows: RowConverter,
+    orders: RowFormat,
+    rows: RowFormat,
 }
 
 impl TopN {
     pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<TopN> {
-        let converter = |fields| RowConverter::new(fields).invalid(|| "these columns have no order".into());
-        let order = |order: &plan::Order| {
-            let options = SortOptions { descending: order.descending, nulls_first: order.nulls_first };
-            SortField::new_with_options(input.fields[order.column].ty.to_arrow(), options)
-        };
+        let cannot = || "these columns have no order".to_string();
         let columns = input.len() - usize::from(plan.retracting);
         Ok(TopN {
             limit: usize::try_from(plan.limit).unwrap_or(usize::MAX),
             output: output.to_arrow(),
             state: KeyedState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
-            orders: converter(plan.order.iter().map(order).collect())?,
-            rows: converter(input.fields[..columns].iter().map(|field| SortField::new(field.ty.to_arrow())).collect())?,
+            orders: RowFormat::ordered(&plan.order, input).invalid(cannot)?,
+            rows: RowFormat::of(&input.fields[..columns]).invalid(cannot)?,
             plan: plan.clone(),
         })
     }
@@ -205,10 +201,8 @@ impl TopN {
     }
 
     fn emit(&self, changes: &[Change], scope: &mut Scope<'_>) -> Result<()> {
-        let parser = self.rows.parser();
         for piece in changes.chunks(BATCH_ROWS) {
-            let rows = piece.iter().map(|change| parser.parse(change.entry.row()));
-            let mut columns = self.rows.convert_rows(rows).corrupt(|| "rows of a Top-N in the state".into())?;
+            let mut columns = self.rows.decode(piece.iter().map(|change| change.entry.row()), "rows of a Top-N")?;
             if self.plan.numbered {
                 columns.push(Arc::new(Int64Array::from_iter_values(piece.iter().map(|change| change.number))));
             }
@@ -241,8 +235,8 @@ impl Operator for TopN {
         let columns: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         let slots = self.state.find(&columns, Selection::All(batch.num_rows()), scope.store)?;
         let by: Vec<ArrayRef> = self.plan.order.iter().map(|order| batch.column(order.column).clone()).collect();
-        let orders = self.orders.convert_columns(&by).internal(|| "encoding an order".into())?;
-        let rows = self.rows.convert_columns(batch.columns()).internal(|| "encoding rows".into())?;
+        let orders = self.orders.encode(&by, "encoding an order")?;
+        let rows = self.rows.encode(batch.columns(), "encoding rows")?;
         // Keys whose rows have changed, with what was first before.
         let mut touched: Vec<(u32, Vec<Arc<Entry>>)> = Vec::new();
         let mut known: HashSet<u32, RandomState> = HashSet::default();

@@ -2,6 +2,7 @@
 //! are forgotten.
 
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
+use super::row_format::RowFormat;
 use super::state::AnyState;
 use super::window_assign::times_ms;
 use super::{Operator, Scope, Untimely, key_types};
@@ -10,8 +11,7 @@ use crate::frame::BATCH_ROWS;
 use crate::keys::Selection;
 use crate::time::Wall;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
-use arrow_row::{RowConverter, SortField};
-use arrow_schema::{SchemaRef, SortOptions};
+use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::Contents;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
@@ -67,8 +67,8 @@ pub struct WindowTopN {
     end: usize,
     wall: Wall,
     first: Keyed<First>,
-    order: RowConverter,
-    rows: RowConverter,
+    order: RowFormat,
+    rows: RowFormat,
     watermark: i64,
     untimely: Untimely,
 }
@@ -76,18 +76,14 @@ pub struct WindowTopN {
 impl WindowTopN {
     pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<WindowTopN> {
         let end = plan.window_end.ok_or_else(|| Error::new(Code::Internal, "the first rows of no window"))?;
-        let by = plan.order.iter().map(|by| {
-            let options = SortOptions { descending: by.descending, nulls_first: by.nulls_first };
-            SortField::new_with_options(input.fields[by.column].ty.to_arrow(), options)
-        });
-        let all = input.fields.iter().map(|field| SortField::new(field.ty.to_arrow()));
         Ok(WindowTopN {
             output: output.to_arrow(),
             end,
             wall: Wall::of(plan.zone.as_deref())?,
             first: Keyed::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
-            order: RowConverter::new(by.collect()).invalid(|| "rows cannot be sorted by these columns".into())?,
-            rows: RowConverter::new(all.collect()).invalid(|| "rows with these columns cannot be kept".into())?,
+            order: RowFormat::ordered(&plan.order, input)
+                .invalid(|| "rows cannot be sorted by these columns".into())?,
+            rows: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot be kept".into())?,
             plan: plan.clone(),
             watermark: i64::MIN,
             untimely: Untimely::default(),
@@ -95,10 +91,8 @@ impl WindowTopN {
     }
 
     fn emit(&self, rows: &[(i64, Box<[u8]>)], scope: &mut Scope<'_>) -> Result<()> {
-        let parser = self.rows.parser();
         for rows in rows.chunks(BATCH_ROWS) {
-            let columns = self.rows.convert_rows(rows.iter().map(|(_, row)| parser.parse(row)));
-            let mut columns = columns.corrupt(|| "rows of windows in the state".into())?;
+            let mut columns = self.rows.decode(rows.iter().map(|(_, row)| &**row), "rows of windows")?;
             if self.plan.numbered {
                 columns.push(Arc::new(Int64Array::from_iter_values(rows.iter().map(|(number, _)| *number))));
             }
@@ -115,8 +109,8 @@ impl Operator for WindowTopN {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(column).collect();
         let by: Vec<ArrayRef> = self.plan.order.iter().map(|by| column(&by.column)).collect();
         let ids = self.first.find(&keys, Selection::All(batch.num_rows()), scope.store)?;
-        let places = self.order.convert_columns(&by).internal(|| "the order of rows".into())?;
-        let rows = self.rows.convert_columns(batch.columns()).internal(|| "encoding rows".into())?;
+        let places = self.order.encode(&by, "the order of rows")?;
+        let rows = self.rows.encode(batch.columns(), "encoding rows")?;
         let mut ends = Vec::new();
         times_ms(batch.column(self.end), &mut ends)?;
         let limit = self.plan.limit as usize;

@@ -88,7 +88,7 @@ impl Join {
             kind: plan.kind,
             keys: Keys::new(super::key_types(&left_keys, &left)?, &[], max_parallelism)?,
             columns: [left_keys, right_keys],
-            sides: [Side::new(0, left.to_arrow(), retracting[0])?, Side::new(1, right.to_arrow(), retracting[1])?],
+            sides: [Side::new(0, &left, retracting[0])?, Side::new(1, &right, retracting[1])?],
             retracting,
             matches_nulls: plan.matches_nulls,
             filter: plan.filter.as_ref().map(|filter| Program::compile(filter, &pair)).transpose()?,

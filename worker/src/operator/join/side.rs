@@ -5,12 +5,14 @@
 //! row its length, the second in which it came, its partners (u32 each), and the row in Arrow's row format; little endian.
 
 use crate::error::{Context, Error, Result};
+use crate::operator::row_format::RowFormat;
 use crate::operator::state::Keys;
 use crate::operator::store_keys::StoreKeys;
 use arrow_array::{ArrayRef, RecordBatch};
-use arrow_row::{RowConverter, Rows, SortField};
+use arrow_row::Rows;
 use arrow_schema::SchemaRef;
 use bytes::Buf;
+use ef_proto::schema::Schema;
 use foldhash::fast::RandomState;
 use hashbrown::{HashSet, HashTable};
 use std::hash::BuildHasher;
@@ -37,7 +39,7 @@ pub type Place = (u32, u32);
 pub struct Side {
     number: u8,
     pub schema: SchemaRef,
-    converter: RowConverter,
+    converter: RowFormat,
     groups: Vec<Vec<Row>>,
     /// Where each row is, by group and content; None: rows are only added.
     index: Option<HashTable<Place>>,
@@ -48,12 +50,11 @@ pub struct Side {
 }
 
 impl Side {
-    pub fn new(number: u8, schema: SchemaRef, retracting: bool) -> Result<Side> {
-        let fields = schema.fields().iter().map(|field| SortField::new(field.data_type().clone())).collect();
+    pub fn new(number: u8, schema: &Schema, retracting: bool) -> Result<Side> {
         Ok(Side {
             number,
-            converter: RowConverter::new(fields).invalid(|| "these columns cannot be joined".into())?,
-            schema,
+            converter: RowFormat::of(&schema.fields).invalid(|| "these columns cannot be joined".into())?,
+            schema: schema.to_arrow(),
             groups: Vec::new(),
             index: retracting.then(HashTable::new),
             hasher: RandomState::default(),
@@ -89,14 +90,13 @@ impl Side {
     }
 
     pub fn encode(&self, batch: &RecordBatch) -> Result<Rows> {
-        self.converter.convert_columns(batch.columns()).internal(|| "encoding rows of a join".into())
+        self.converter.encode(batch.columns(), "encoding rows of a join")
     }
 
     /// These rows as columns.
     pub fn decode(&self, places: impl Iterator<Item = Place>) -> Result<Vec<ArrayRef>> {
-        let parser = self.converter.parser();
-        let rows = places.map(|(group, at)| parser.parse(&self.groups[group as usize][at as usize].bytes));
-        self.converter.convert_rows(rows).corrupt(|| "rows of a join in the state".into())
+        let rows = places.map(|(group, at)| &*self.groups[group as usize][at as usize].bytes);
+        self.converter.decode(rows, "rows of a join")
     }
 
     pub fn add(&mut self, group: u32, row: Row) {

@@ -7,13 +7,13 @@ use crate::error::{Code, Context, Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::Selection;
 use crate::operator::keyed::{Entry, Keyed, put_bytes, take_bytes, take_u32};
+use crate::operator::row_format::RowFormat;
 use crate::operator::state::AnyState;
 use crate::operator::{Operator, Scope, key_types};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{Array, ArrayRef, Int8Array, RecordBatch};
-use arrow_row::{RowConverter, SortField};
-use arrow_schema::{SchemaRef, SortOptions};
+use arrow_schema::SchemaRef;
 use arrow_select::concat::concat;
 use ef_proto::plan::{self, FrameUnit};
 use ef_proto::schema::{RowKind, Schema};
@@ -114,21 +114,14 @@ pub struct ByValue {
     output: SchemaRef,
     sorted: Keyed<Sorted>,
     frames: Vec<FrameState>,
-    orders: RowConverter,
-    rows: RowConverter,
-    results: RowConverter,
+    orders: RowFormat,
+    rows: RowFormat,
+    results: RowFormat,
 }
 
 impl ByValue {
     pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<ByValue> {
-        let converter = |fields| RowConverter::new(fields).invalid(|| "rows with these columns cannot be kept".into());
-        let order = |order: &plan::Order| {
-            let options = SortOptions { descending: order.descending, nulls_first: order.nulls_first };
-            SortField::new_with_options(input.fields[order.column].ty.to_arrow(), options)
-        };
-        let fields = |schema: &Schema, columns: std::ops::Range<usize>| {
-            schema.fields[columns].iter().map(|field| SortField::new(field.ty.to_arrow())).collect()
-        };
+        let cannot = || "rows with these columns cannot be kept".to_string();
         let width = input.len() - usize::from(plan.retracting);
         let mut frames = FrameState::of(&plan.calls, false)?;
         frames.iter_mut().for_each(|frame| frame.resize(1));
@@ -136,9 +129,9 @@ impl ByValue {
             output: output.to_arrow(),
             sorted: Keyed::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
             frames,
-            orders: converter(plan.order.iter().map(order).collect())?,
-            rows: converter(fields(input, 0..width))?,
-            results: converter(fields(output, width..output.len() - 1))?,
+            orders: RowFormat::ordered(&plan.order, input).invalid(cannot)?,
+            rows: RowFormat::of(&input.fields[..width]).invalid(cannot)?,
+            results: RowFormat::of(&output.fields[width..output.len() - 1]).invalid(cannot)?,
             plan: plan.clone(),
         })
     }
@@ -149,9 +142,7 @@ impl ByValue {
         if held.is_empty() {
             return Ok(vec![]);
         }
-        let parser = self.rows.parser();
-        let columns = self.rows.convert_rows(held.iter().map(|held| parser.parse(&held.row)));
-        let columns = columns.corrupt(|| "rows of an OVER window in the state".into())?;
+        let columns = self.rows.decode(held.iter().map(|held| &*held.row), "rows of an OVER window")?;
         let mut results: Vec<Option<ArrayRef>> = vec![None; self.plan.calls.len()];
         for frame in &mut self.frames {
             frame.reset(0);
@@ -175,19 +166,15 @@ impl ByValue {
             }
         }
         let results: Vec<ArrayRef> = results.into_iter().flatten().collect();
-        let results = self.results.convert_columns(&results).internal(|| "encoding results".into())?;
+        let results = self.results.encode(&results, "encoding results")?;
         Ok(results.iter().map(|row| row.as_ref().into()).collect())
     }
 
     fn emit(&self, changes: &[Change], scope: &mut Scope<'_>) -> Result<()> {
-        let decode = |converter: &RowConverter, rows: &mut dyn Iterator<Item = &Box<[u8]>>| {
-            let parser = converter.parser();
-            let rows = rows.map(|row| parser.parse(row));
-            converter.convert_rows(rows).corrupt(|| "rows of an OVER window in the state".into())
-        };
+        let what = "rows of an OVER window";
         for piece in changes.chunks(BATCH_ROWS) {
-            let mut columns = decode(&self.rows, &mut piece.iter().map(|change| &change.row))?;
-            columns.extend(decode(&self.results, &mut piece.iter().map(|change| &change.result))?);
+            let mut columns = self.rows.decode(piece.iter().map(|change| &*change.row), what)?;
+            columns.extend(self.results.decode(piece.iter().map(|change| &*change.result), what)?);
             columns
                 .push(std::sync::Arc::new(Int8Array::from_iter_values(piece.iter().map(|change| change.kind as i8))));
             let batch = RecordBatch::try_new(self.output.clone(), columns);
@@ -215,8 +202,8 @@ impl Operator for ByValue {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         let ids = self.sorted.find(&keys, Selection::All(batch.num_rows()), scope.store)?;
         let by: Vec<ArrayRef> = self.plan.order.iter().map(|order| batch.column(order.column).clone()).collect();
-        let orders = self.orders.convert_columns(&by).internal(|| "encoding an order".into())?;
-        let rows = self.rows.convert_columns(batch.columns()).internal(|| "encoding rows".into())?;
+        let orders = self.orders.encode(&by, "encoding an order")?;
+        let rows = self.rows.encode(batch.columns(), "encoding rows")?;
         // By key the rows that have gone, of those that are known below.
         let mut touched: BTreeMap<u32, Vec<Held>> = BTreeMap::new();
         for (at, id) in ids.into_iter().enumerate() {

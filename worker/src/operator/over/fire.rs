@@ -50,7 +50,7 @@ impl Over {
         if let Some(ties) = &self.ties {
             let columns = groups.decode(leaving.iter().map(|(_, place)| *place))?;
             let by: Vec<ArrayRef> = self.plan.ties.iter().map(|by| columns[by.column].clone()).collect();
-            let by = ties.convert_columns(&by).internal(|| "encoding an order".into())?;
+            let by = ties.encode(&by, "encoding an order")?;
             order.sort_by_key(|row| (leaving[*row as usize].0, by.row(*row as usize)));
         }
         let places: Vec<Place> = order.iter().map(|row| leaving[*row as usize].1).collect();

@@ -6,11 +6,12 @@
 use super::damaged;
 use super::forget::Forget;
 use super::frames::FrameState;
-use crate::error::{Context, Result};
+use crate::error::Result;
 use crate::operator::late_search::first_not;
+use crate::operator::row_format::RowFormat;
 use crate::operator::state::{Keys, Lifetime, Values};
 use arrow_array::{ArrayRef, RecordBatch};
-use arrow_row::{RowConverter, Rows};
+use arrow_row::Rows;
 use bytes::Buf;
 use ef_proto::plan::{self, OverCall, Time};
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,7 +68,7 @@ pub struct Groups {
     pub frames: Vec<FrameState>,
     calls: Vec<OverCall>,
     row_by_row: bool,
-    converter: RowConverter,
+    converter: RowFormat,
     /// Groups with rows that wait, by the time of the first.
     pub due: BTreeMap<i64, BTreeSet<u32>>,
     pub forget: Forget,
@@ -79,7 +80,7 @@ pub struct Groups {
 }
 
 impl Groups {
-    pub fn new(plan: &plan::Over, converter: RowConverter) -> Result<Groups> {
+    pub fn new(plan: &plan::Over, converter: RowFormat) -> Result<Groups> {
         let row_by_row = plan.time == Time::Processing;
         Ok(Groups {
             list: Vec::new(),
@@ -96,13 +97,12 @@ impl Groups {
     }
 
     pub fn decode(&self, places: impl Iterator<Item = Place>) -> Result<Vec<ArrayRef>> {
-        let parser = self.converter.parser();
-        let rows = places.map(|(group, at)| parser.parse(&self.list[group as usize].rows[at].bytes));
-        self.converter.convert_rows(rows).corrupt(|| "rows of an OVER window in the state".into())
+        let rows = places.map(|(group, at)| &*self.list[group as usize].rows[at].bytes);
+        self.converter.decode(rows, "rows of an OVER window")
     }
 
     pub fn encode(&self, batch: &RecordBatch) -> Result<Rows> {
-        self.converter.convert_columns(batch.columns()).internal(|| "encoding rows".into())
+        self.converter.encode(batch.columns(), "encoding rows")
     }
 
     /// A row waits.

@@ -7,6 +7,7 @@ use crate::expr::{EvalContext, Program};
 use crate::keys::Selection;
 use crate::operator::accumulate::Accumulators;
 use crate::operator::keyed::put_bytes;
+use crate::operator::row_format::RowFormat;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch, UInt32Array, new_null_array};
 use arrow_buffer::BooleanBuffer;
@@ -24,7 +25,7 @@ pub struct Items {
     items: Vec<Item>,
     /// One NULL for each.
     nulls: Vec<ArrayRef>,
-    converter: RowConverter,
+    converter: RowFormat,
     /// The aggregates among the items, in their order.
     aggregates: Vec<Aggregate>,
     conditions: Vec<Condition>,
@@ -61,7 +62,6 @@ type Next = Option<usize>;
 
 impl Items {
     pub fn new(pattern: &Match, input: &Schema) -> Result<Items> {
-        let fields = input.fields.iter().map(|field| SortField::new(field.ty.to_arrow())).collect();
         let types = pattern.items.iter().filter_map(|item| item.ty(input));
         let schema = Schema::new(types.map(|ty| Field::new("item", ty, true)).collect());
         let read = |expr: &Expr| {
@@ -105,7 +105,7 @@ impl Items {
         Ok(Items {
             items: pattern.items.clone(),
             nulls: schema.fields.iter().map(|field| new_null_array(&field.ty.to_arrow(), 1)).collect(),
-            converter: RowConverter::new(fields).invalid(|| "rows with these columns cannot be kept".into())?,
+            converter: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot be kept".into())?,
             aggregates,
             conditions,
             looked_at,
@@ -153,13 +153,11 @@ impl Items {
 
     /// Rows as bytes.
     pub fn encode(&self, batch: &RecordBatch) -> Result<arrow_row::Rows> {
-        self.converter.convert_columns(batch.columns()).internal(|| "encoding rows".into())
+        self.converter.encode(batch.columns(), "encoding rows")
     }
 
     fn decode<'a>(&self, rows: impl Iterator<Item = &'a Row>) -> Result<Vec<ArrayRef>> {
-        let parser = self.converter.parser();
-        let rows = rows.map(|row| parser.parse(&row.bytes));
-        self.converter.convert_rows(rows).corrupt(|| "rows of a pattern in the state".into())
+        self.converter.decode(rows.map(|row| &*row.bytes), "rows of a pattern")
     }
 
     /// The items that are asked for, with a value for each path, but for aggregates; one NULL for the others.
