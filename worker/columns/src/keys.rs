@@ -17,8 +17,8 @@ mod columns;
 mod hash;
 mod index;
 use arena::{Arena, same_bytes};
-pub use columns::{as_i64, from_i64};
-use columns::{bytes_array, bytes_of, normal_floats};
+pub use columns::{as_i64, from_i64, normal_floats};
+use columns::{bytes_array, bytes_of};
 pub use hash::hash_rows;
 use index::Index;
 

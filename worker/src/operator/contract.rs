@@ -1,10 +1,11 @@
 //! How a task calls an operator, and how the operator sends rows.
 
 use super::state::AnyState;
-use crate::error::Result;
+use crate::error::{Context, Result};
 use crate::state::Store;
 use crate::time::Pause;
-use arrow_array::RecordBatch;
+use arrow_array::{ArrayRef, RecordBatch};
+use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::Contents;
 use ef_proto::plan::Output;
 use ef_proto::rpc::LateRow;
@@ -31,6 +32,13 @@ pub struct Scope<'a> {
     pub store: &'a mut dyn Store,
     /// The processing clock in milliseconds since the epoch, read once per batch.
     pub now_ms: i64,
+}
+
+impl Scope<'_> {
+    /// Sends columns to the main output. `what` names them in the error if they do not fit the schema.
+    pub fn emit(&mut self, schema: &SchemaRef, columns: Vec<ArrayRef>, what: &str) -> Result<()> {
+        self.out.emit(RecordBatch::try_new(schema.clone(), columns).internal(|| what.into())?)
+    }
 }
 
 /// Counters of rows whose time did not fit. They belong to one run: like the numbers of rows in and out, they are not

@@ -5,6 +5,7 @@
 //! and for a row that waits its time and the row. A job that began when such rows were a Top-N has the rows of that
 //! ([`super::top_n`]): all of them have left.
 
+use super::batches::pick;
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64};
 use super::row_format::RowFormat;
 use super::state::{AnyState, Pieces};
@@ -16,7 +17,6 @@ use crate::keys::Selection;
 use crate::state::{Kind, Store};
 use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
-use arrow_select::take::take;
 use ef_proto::plan::{self, Time};
 use ef_proto::schema::{RowKind, Schema};
 use foldhash::fast::RandomState;
@@ -123,8 +123,7 @@ impl FirstRow {
             columns.push(Arc::new(Int64Array::from_value(1, rows)));
         }
         columns.push(Arc::new(Int8Array::from_value(RowKind::Insert as i8, rows)));
-        let batch = RecordBatch::try_new(self.output.clone(), columns);
-        scope.out.emit(batch.internal(|| "the first rows of keys".into())?)
+        scope.emit(&self.output, columns, "the first rows of keys")
     }
 
     /// By processing time: rows leave with the batch that they came with.
@@ -176,8 +175,7 @@ fn picked(batch: &RecordBatch, rows: Vec<u32>) -> Result<Vec<ArrayRef>> {
     if rows.len() == batch.num_rows() {
         return Ok(batch.columns().to_vec());
     }
-    let rows = UInt32Array::from(rows);
-    batch.columns().iter().map(|column| take(column, &rows, None).internal(|| "picking rows".into())).collect()
+    pick(batch.columns(), &UInt32Array::from(rows), "picking rows")
 }
 
 impl Operator for FirstRow {

@@ -245,9 +245,7 @@ impl Operator for GroupAggregate {
                 }
             }
             columns.push(std::sync::Arc::new(Int8Array::from(kinds)));
-            let batch =
-                RecordBatch::try_new(self.schema.clone(), columns).internal(|| "group aggregate's output".into())?;
-            scope.out.emit(batch)?;
+            scope.emit(&self.schema, columns, "group aggregate's output")?;
         }
         gone.into_iter().for_each(|group| self.state.remove(group));
         self.state.settle();

@@ -3,6 +3,7 @@
 //! The time between a left and a right row lies between two bounds. Each row is kept with the event time until which it is
 //! needed. A row at time t meets the rows of the other side for which that lies between t and t plus the width of the interval.
 
+use super::batches::pick;
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
 use super::late_search::first_not;
 use super::row_format::RowFormat;
@@ -16,7 +17,6 @@ use crate::keys::Selection;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
 use arrow_schema::SchemaRef;
-use arrow_select::take::take;
 use ef_proto::plan::{self, JoinInterval, JoinKind};
 use ef_proto::schema::Schema;
 use std::collections::VecDeque;
@@ -181,10 +181,7 @@ impl IntervalJoin {
         }
         let other = 1 - side;
         let place: UInt32Array = pairs.iter().map(|pair| Some(pair.row)).collect();
-        let pick = |column: &ArrayRef, places: &UInt32Array| {
-            take(column, places, None).internal(|| "rows of an interval join".into())
-        };
-        let own = batch.columns().iter().map(|column| pick(column, &place)).collect::<Result<Vec<_>>>()?;
+        let own = pick(batch.columns(), &place, "rows of an interval join")?;
         let held = |pair: &Pair| &*self.rows.entry(pair.key).sides[other][pair.at as usize].row;
         let held = self.decode(other, pairs.iter().map(held))?;
         let mut columns = if side == 0 { [own, held] } else { [held, own] }.concat();
@@ -218,8 +215,7 @@ impl IntervalJoin {
         }
         if !leaving.is_empty() {
             if leaving.len() < pairs.len() {
-                let leaving = UInt32Array::from(leaving);
-                columns = columns.iter().map(|column| pick(column, &leaving)).collect::<Result<_>>()?;
+                columns = pick(&columns, &UInt32Array::from(leaving), "rows of an interval join")?;
             }
             self.emit(columns, scope)?;
         }
@@ -248,8 +244,7 @@ impl IntervalJoin {
     }
 
     fn emit(&self, columns: Vec<ArrayRef>, scope: &mut Scope<'_>) -> Result<()> {
-        let batch = RecordBatch::try_new(self.output.clone(), columns);
-        scope.out.emit(batch.internal(|| "output of an interval join".into())?)
+        scope.emit(&self.output, columns, "output of an interval join")
     }
 }
 

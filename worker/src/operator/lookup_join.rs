@@ -9,16 +9,15 @@ mod pairs;
 #[cfg(test)]
 mod tests;
 
+use super::batches::{null_keys, pick};
 use super::{Operator, Scope};
 use crate::error::{Code, Context, Error, Result};
 use crate::expr::{EvalContext, Program};
 use crate::frame::BATCH_ROWS;
 use crate::lookup::{Answer, Lookup, REQUESTS_MAX};
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
-use arrow_buffer::NullBuffer;
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::SchemaRef;
-use arrow_select::take::take;
 use cache::{Cache, Rows};
 use ef_proto::expr::Expr;
 use ef_proto::plan::{self, JoinKind, LookupValue};
@@ -148,9 +147,7 @@ impl LookupJoin {
                 Key::Constant(value) => value.evaluate(&batch, &EvalContext::at(now_ms))?,
             });
         }
-        let nulls = keys
-            .iter()
-            .fold(None, |nulls, key: &ArrayRef| NullBuffer::union(nulls.as_ref(), key.logical_nulls().as_ref()));
+        let nulls = null_keys(&keys);
         let encoded = self.key_rows.convert_columns(&keys).internal(|| "encoding keys of a lookup".into())?;
         let mut places: HashMap<&[u8], u32, RandomState> = HashMap::default();
         let (mut key_of, mut answers, mut asked, mut first_rows) = (Vec::with_capacity(rows), vec![], vec![], vec![]);
@@ -185,9 +182,7 @@ impl LookupJoin {
             key_of.push(place);
         }
         if !asked.is_empty() {
-            let first_rows = UInt32Array::from(first_rows);
-            let columns = keys.iter().map(|key| take(key, &first_rows, None)).collect::<std::result::Result<_, _>>();
-            let columns = columns.internal(|| "picking keys".into())?;
+            let columns = pick(&keys, &UInt32Array::from(first_rows), "picking keys")?;
             let wanted = RecordBatch::try_new(self.key_schema.clone(), columns);
             self.lookup.request(id, wanted.internal(|| "keys of a lookup".into())?)?;
         }

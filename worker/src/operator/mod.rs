@@ -10,6 +10,7 @@ use ef_proto::schema::{DataType, Schema};
 use std::ops::Range;
 
 pub mod accumulate;
+mod batches;
 pub mod calc;
 mod contract;
 pub mod first_row;

@@ -108,8 +108,7 @@ impl Match {
             let values: Vec<&dyn Array> = matches.iter().map(|found| found.measures[measure].as_ref()).collect();
             columns.push(concat(&values).internal(|| "measures of matches".into())?);
         }
-        let batch = RecordBatch::try_new(self.output.clone(), columns);
-        scope.out.emit(batch.internal(|| "output of MATCH_RECOGNIZE".into())?)
+        scope.emit(&self.output, columns, "output of MATCH_RECOGNIZE")
     }
 
     /// The rows of a batch as they are to be taken.

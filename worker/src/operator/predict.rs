@@ -1,7 +1,7 @@
 //! `ML_PREDICT`: the input's columns, then the model's outputs.
 
 use super::{Operator, Scope};
-use crate::error::{Context, Error, Result};
+use crate::error::{Error, Result};
 use crate::model::Runner;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
@@ -33,8 +33,6 @@ impl Operator for Predict {
         let args: Vec<ArrayRef> = self.args.iter().map(|column| batch.column(*column).clone()).collect();
         let mut columns = batch.columns().to_vec();
         columns.extend(self.runner.predict(&args, batch.num_rows())?);
-        scope
-            .out
-            .emit(RecordBatch::try_new(self.schema.clone(), columns).internal(|| "appending a model's outputs".into())?)
+        scope.emit(&self.schema, columns, "appending a model's outputs")
     }
 }

@@ -117,9 +117,7 @@ impl SessionAggregate {
             columns.push(self.bounds(chunk.iter().map(|(_, start, _)| *start)));
             columns.push(self.bounds(chunk.iter().map(|(end, ..)| *end)));
             columns.push(self.stamps(chunk.iter().map(|(end, ..)| *end - 1)));
-            let batch =
-                RecordBatch::try_new(self.schema.clone(), columns).internal(|| "session aggregate's output".into())?;
-            scope.out.emit(batch)?;
+            scope.emit(&self.schema, columns, "session aggregate's output")?;
         }
         for (_, _, number) in due {
             let key = self.state.values.close(number);

@@ -4,6 +4,7 @@
 //! Changes of the table wait for the next barrier, so that they count from the same place in the stream in all subtasks. Before
 //! the first barrier, and in a job without checkpoints, they count at once.
 
+use super::batches::pick;
 use super::keyed::{put_bytes, take_bytes, take_u32};
 use super::row_format::RowFormat;
 use super::{Operator, Scope};
@@ -14,7 +15,6 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
 use arrow_schema::SchemaRef;
-use arrow_select::take::take;
 use ef_proto::checkpoint::Contents;
 use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
@@ -208,15 +208,10 @@ impl SharedJoin {
         }
         let alone =
             UInt32Array::from_iter_values((0..batch.num_rows() as u32).filter(|row| !has_partner[*row as usize]));
-        let mut columns = picked(batch.columns(), &alone)?;
+        let mut columns = pick(batch.columns(), &alone, "picking rows")?;
         columns.extend(table.iter().map(|column| new_null_array(column.data_type(), alone.len())));
-        let batch = RecordBatch::try_new(self.output.clone(), columns);
-        scope.out.emit(batch.internal(|| "output of a join with a shared table".into())?)
+        scope.emit(&self.output, columns, "output of a join with a shared table")
     }
-}
-
-fn picked(columns: &[ArrayRef], rows: &UInt32Array) -> Result<Vec<ArrayRef>> {
-    columns.iter().map(|column| take(column, rows, None).internal(|| "picking rows".into())).collect()
 }
 
 /// Pairs of a row of the batch and one of the table leave if they fulfil the filter.
@@ -233,8 +228,8 @@ fn emit(
         return Ok(());
     }
     let (left, right) = (UInt32Array::from(left), UInt32Array::from(right));
-    let mut columns = picked(batch.columns(), &left)?;
-    columns.extend(picked(table, &right)?);
+    let mut columns = pick(batch.columns(), &left, "picking rows")?;
+    columns.extend(pick(table, &right, "picking rows")?);
     let mut fits: Vec<u32> = (0..left.len() as u32).collect();
     if let Some(filter) = filter {
         let passes = filter.evaluate_columns(&columns, left.len(), &EvalContext::at(scope.now_ms))?;
@@ -243,10 +238,9 @@ fn emit(
     }
     fits.iter().for_each(|at| has_partner[left.value(*at as usize) as usize] = true);
     if fits.len() < left.len() {
-        columns = picked(&columns, &UInt32Array::from(fits))?;
+        columns = pick(&columns, &UInt32Array::from(fits), "picking rows")?;
     }
-    let batch = RecordBatch::try_new(output.clone(), columns);
-    scope.out.emit(batch.internal(|| "output of a join with a shared table".into())?)
+    scope.emit(output, columns, "output of a join with a shared table")
 }
 
 impl Operator for SharedJoin {

@@ -1,6 +1,7 @@
 //! `FOR SYSTEM_TIME AS OF`: each left row with the version of its key that was there at its time. A row waits until event time
 //! has passed it, or has settled there; a version stays until a newer one has taken its place for all rows to come.
 
+use super::batches::{pick, spread};
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
 use super::row_format::RowFormat;
 use super::state::AnyState;
@@ -13,7 +14,6 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
-use arrow_select::take::take;
 use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
 
@@ -163,19 +163,10 @@ impl TemporalJoin {
         let ([left, right], what) = (&self.converters, "rows of a temporal join");
         let mut columns = left.decode(leaving.iter().map(|(_, row, _)| &**row), what)?;
         let versions = right.decode(leaving.iter().filter_map(|(.., version)| version.as_deref()), what)?;
-        let mut count = 0;
-        let place = |(.., version): &Leaving| {
-            count += u32::from(version.is_some());
-            version.as_ref().map(|_| count - 1)
-        };
-        let mut places: UInt32Array = leaving.iter().map(place).collect();
-        let pick = |places: &UInt32Array| -> Result<Vec<ArrayRef>> {
-            let pick = |column: &ArrayRef| take(column, places, None).internal(|| "versions of rows".into());
-            versions.iter().map(pick).collect()
-        };
+        let mut places = spread(leaving.iter().map(|(.., version)| version.is_some()));
         if let Some(filter) = &mut self.filter {
             let mut both = columns.clone();
-            both.extend(pick(&places)?);
+            both.extend(pick(&versions, &places, "versions of rows")?);
             let fits = filter.evaluate_columns(&both, leaving.len(), &EvalContext::at(scope.now_ms))?;
             let fits = fits.as_boolean();
             let fits = |row: usize| fits.is_valid(row) && fits.value(row);
@@ -183,14 +174,11 @@ impl TemporalJoin {
         }
         if !self.plan.outer && places.null_count() > 0 {
             let there = (0..places.len() as u32).filter(|row| places.is_valid(*row as usize));
-            let there = UInt32Array::from_iter_values(there);
-            let pick = |column: &ArrayRef| take(column, &there, None).internal(|| "rows with a version".into());
-            columns = columns.iter().map(pick).collect::<Result<_>>()?;
+            columns = pick(&columns, &UInt32Array::from_iter_values(there), "rows with a version")?;
             places = places.iter().flatten().map(Some).collect();
         }
-        columns.extend(pick(&places)?);
-        let batch = RecordBatch::try_new(self.output.clone(), columns);
-        scope.out.emit(batch.internal(|| "output of a temporal join".into())?)
+        columns.extend(pick(&versions, &places, "versions of rows")?);
+        scope.emit(&self.output, columns, "output of a temporal join")
     }
 }
 

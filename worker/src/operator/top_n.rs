@@ -8,14 +8,13 @@
 //! first again, unless its events may come more than once: then a key has one row, the last. State: key group u16 BE, the key's
 //! bytes → last update i64, then for each row the length of its order u32, its own u32, both in Arrow's row format.
 
+use super::batches::take_retractions;
 use super::row_format::RowFormat;
 use super::state::{AnyState, KeyedState, Keys, Values};
 use super::{Operator, Scope, key_types};
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{Context, Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::Selection;
-use arrow_array::cast::AsArray;
-use arrow_array::types::Int8Type;
 use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch};
 use arrow_schema::SchemaRef;
 use bytes::Buf;
@@ -207,8 +206,7 @@ impl TopN {
                 columns.push(Arc::new(Int64Array::from_iter_values(piece.iter().map(|change| change.number))));
             }
             columns.push(Arc::new(Int8Array::from_iter_values(piece.iter().map(|change| change.kind as i8))));
-            let batch = RecordBatch::try_new(self.output.clone(), columns);
-            scope.out.emit(batch.internal(|| "output of a Top-N".into())?)?;
+            scope.emit(&self.output, columns, "output of a Top-N")?;
         }
         Ok(())
     }
@@ -220,18 +218,7 @@ impl Operator for TopN {
             return Ok(());
         }
         self.state.tick(scope.now_ms);
-        let kinds = match self.plan.retracting {
-            true => Some(batch.remove_column(batch.num_columns() - 1)),
-            false => None,
-        };
-        let kinds = kinds.as_ref().map(|kinds| kinds.as_primitive_opt::<Int8Type>().map(|kinds| kinds.values()));
-        if kinds == Some(None) {
-            return Err(Error::new(Code::Internal, "a changelog without its `_op` column"));
-        }
-        let retracts = |row: usize| {
-            let kind = kinds.flatten().and_then(|kinds| RowKind::from_i8(kinds[row]));
-            kind.is_some_and(RowKind::retracts)
-        };
+        let retracts = take_retractions(&mut batch, self.plan.retracting)?;
         let columns: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         let slots = self.state.find(&columns, Selection::All(batch.num_rows()), scope.store)?;
         let by: Vec<ArrayRef> = self.plan.order.iter().map(|order| batch.column(order.column).clone()).collect();
@@ -245,7 +232,7 @@ impl Operator for TopN {
             let (order, row) = (order.as_ref(), row.as_ref());
             let held = &self.state.values.rows[slot as usize];
             let place = self.place(held, order);
-            let found = match retracts(at) {
+            let found = match retracts[at] {
                 false if !self.plan.retracting && self.plan.strict && held.len() >= self.limit => {
                     return Err(self.too_many());
                 }

@@ -1,5 +1,6 @@
 //! UNNEST: each row once for each item of an array, or for each entry of a map. Stateless.
 
+use super::batches::pick;
 use super::{Operator, Scope};
 use crate::error::{Context, Error, Result};
 use arrow_array::cast::AsArray;
@@ -32,25 +33,16 @@ impl Unnest {
     fn emit(&self, batch: &RecordBatch, items: &Items, rows: &mut Rows, scope: &mut Scope<'_>) -> Result<()> {
         let Rows { of, at, numbers } = std::mem::take(rows);
         let (of, at) = (UInt32Array::from(of), UInt32Array::from(at));
-        let take = |column: &ArrayRef, places: &UInt32Array| {
-            arrow_select::take::take(column, places, None).internal(|| "rows of an UNNEST".into())
-        };
-        let mut columns = Vec::with_capacity(self.schema.fields().len());
-        for column in &batch.columns()[..self.spec.column] {
-            columns.push(take(column, &of)?);
-        }
-        for column in &items.columns {
-            columns.push(take(column, &at)?);
-        }
+        let what = "rows of an UNNEST";
+        let mut columns = pick(&batch.columns()[..self.spec.column], &of, what)?;
+        columns.extend(pick(&items.columns, &at, what)?);
         if self.spec.numbered {
             columns.push(Arc::new(Int32Array::from(numbers)));
         }
         if self.spec.changelog {
-            columns.push(take(batch.column(batch.num_columns() - 1), &of)?);
+            columns.extend(pick(&batch.columns()[batch.num_columns() - 1..], &of, what)?);
         }
-        let batch =
-            RecordBatch::try_new(self.schema.clone(), columns).internal(|| "the columns of an UNNEST".into())?;
-        scope.out.emit(batch)
+        scope.emit(&self.schema, columns, "the columns of an UNNEST")
     }
 }
 

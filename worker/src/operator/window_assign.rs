@@ -4,14 +4,14 @@
 //! Rows are not repeated by copying: a batch goes out once per window of its rows, sharing the input's columns, and
 //! only where some rows lack a k-th window (CUMULATE, NULL times) are the others picked out.
 
+use super::batches::pick;
 use super::{Operator, Scope, Untimely};
-use crate::error::{Context, Error, Result};
+use crate::error::{Error, Result};
 use crate::time::Wall;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType};
 use arrow_array::{Array, ArrayRef, RecordBatch, TimestampMillisecondArray, UInt32Array};
 use arrow_schema::{DataType as Arrow, SchemaRef, TimeUnit};
-use arrow_select::take::take;
 use ef_proto::plan::{self, Grid, Time};
 use ef_proto::schema::{DataType, Schema, Unit};
 use std::sync::Arc;
@@ -132,16 +132,11 @@ impl Operator for WindowAssign {
             let mut columns = if self.rows.len() == batch.num_rows() {
                 batch.columns().to_vec()
             } else {
-                let rows = UInt32Array::from(self.rows.clone());
-                let picked: std::result::Result<Vec<_>, _> =
-                    batch.columns().iter().map(|column| take(column, &rows, None)).collect();
-                picked.internal(|| "picking the rows of a window".into())?
+                pick(batch.columns(), &UInt32Array::from(self.rows.clone()), "picking the rows of a window")?
             };
             let times = ends.iter().map(|end| self.wall.instant(end - 1)).collect();
             columns.extend([self.column(0, starts), self.column(1, ends), self.column(2, times)]);
-            let batch =
-                RecordBatch::try_new(self.schema.clone(), columns).internal(|| "appending window columns".into())?;
-            scope.out.emit(batch)?;
+            scope.emit(&self.schema, columns, "appending window columns")?;
         }
         Ok(())
     }

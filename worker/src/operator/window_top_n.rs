@@ -96,8 +96,7 @@ impl WindowTopN {
             if self.plan.numbered {
                 columns.push(Arc::new(Int64Array::from_iter_values(rows.iter().map(|(number, _)| *number))));
             }
-            let batch = RecordBatch::try_new(self.output.clone(), columns);
-            scope.out.emit(batch.internal(|| "the first rows of windows".into())?)?;
+            scope.emit(&self.output, columns, "the first rows of windows")?;
         }
         Ok(())
     }

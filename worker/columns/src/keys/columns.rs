@@ -105,15 +105,8 @@ pub fn normal_floats(column: &ArrayRef) -> ArrayRef {
         }
         Arrow::Float32 => {
             let array: &Float32Array = column.as_primitive();
-            Arc::new(array.unary::<_, Float32Type>(|value| {
-                if value.is_nan() {
-                    f32::NAN
-                } else if value == 0.0 {
-                    0.0
-                } else {
-                    value
-                }
-            }))
+            // Adding zero turns -0.0 into 0.0, and changes no other value.
+            Arc::new(array.unary::<_, Float32Type>(|value| if value.is_nan() { f32::NAN } else { value + 0.0 }))
         }
         _ => column.clone(),
     }

@@ -11,19 +11,17 @@ mod tests;
 use super::state::{Keys, Pieces};
 use super::store_keys::StoreKeys;
 use super::{Operator, Scope};
-use crate::error::{Code, Error, Result};
+use crate::error::{Error, Result};
 use crate::expr::Program;
 use crate::frame::BATCH_ROWS;
 use crate::keys::{NO_GROUP, Selection};
+use crate::operator::batches::{null_keys, take_retractions};
 use crate::state::Store;
-use arrow_array::cast::AsArray;
-use arrow_array::types::Int8Type;
 use arrow_array::{ArrayRef, RecordBatch};
-use arrow_buffer::NullBuffer;
 use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::Contents;
 use ef_proto::plan::{self, JoinKind};
-use ef_proto::schema::{Field, RowKind, Schema};
+use ef_proto::schema::{Field, Schema};
 use side::{Place, Row, Side, is_expired};
 
 /// Version of the blob.
@@ -111,20 +109,10 @@ impl Join {
     }
 
     fn arrive(&mut self, input: usize, batch: &RecordBatch) -> Result<Arrived> {
-        let (mut rows, mut retracts) = (batch.clone(), Vec::new());
-        if self.retracting[input] {
-            let last = rows.num_columns() - 1;
-            let kinds = rows.remove_column(last);
-            let kinds = kinds.as_primitive_opt::<Int8Type>();
-            let kinds = kinds.ok_or_else(|| Error::new(Code::Internal, "a changelog without its `_op` column"))?;
-            let retracts_it = |kind: &i8| RowKind::from_i8(*kind).is_some_and(RowKind::retracts);
-            retracts = kinds.values().iter().map(retracts_it).collect();
-        }
-        retracts.resize(rows.num_rows(), false);
+        let mut rows = batch.clone();
+        let retracts = take_retractions(&mut rows, self.retracting[input])?;
         let columns: Vec<ArrayRef> = self.columns[input].iter().map(|key| rows.column(*key).clone()).collect();
-        let valid =
-            |nulls: Option<NullBuffer>, key: &ArrayRef| NullBuffer::union(nulls.as_ref(), key.logical_nulls().as_ref());
-        let nulls = columns.iter().fold(None, valid).filter(|nulls| nulls.null_count() > 0 && !self.matches_nulls);
+        let nulls = null_keys(&columns).filter(|nulls| nulls.null_count() > 0 && !self.matches_nulls);
         let mut groups = Vec::new();
         match nulls {
             None => self.keys.find(&columns, Selection::All(rows.num_rows()), &mut groups)?,

@@ -6,8 +6,8 @@ use crate::error::{Context, Result};
 use crate::expr::EvalContext;
 use crate::frame::BATCH_ROWS;
 use crate::operator::Scope;
+use crate::operator::batches::{pick, spread};
 use arrow_array::{Array, ArrayRef, Int8Array, RecordBatch, UInt32Array, new_null_array};
-use arrow_select::take::take;
 use ef_proto::plan::JoinKind;
 use ef_proto::schema::RowKind;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ impl Join {
         let mut kept = Vec::with_capacity(pairs.len());
         for piece in pairs.chunks(BATCH_ROWS) {
             let own = UInt32Array::from_iter_values(piece.iter().map(|(row, _)| *row));
-            let own = pick(&arrived.rows, &own)?;
+            let own = pick(arrived.rows.columns(), &own, "picking rows")?;
             let other = self.sides[1 - arrived.input].decode(piece.iter().map(|(_, place)| *place))?;
             let columns = if arrived.input == 0 { [own, other] } else { [other, own] }.concat();
             let batch = RecordBatch::try_new(self.pair.clone(), columns).internal(|| "pairing rows".into())?;
@@ -103,7 +103,7 @@ impl Join {
         for piece in changes.chunks(BATCH_ROWS) {
             let own: UInt32Array = piece.iter().map(|change| change.own).collect();
             let other = &self.sides[1 - arrived.input];
-            let own = || pick(&arrived.rows, &own);
+            let own = || pick(arrived.rows.columns(), &own, "picking rows");
             let others = || -> Result<Vec<ArrayRef>> {
                 let columns = other.decode(piece.iter().filter_map(|change| change.other))?;
                 let missing = piece.iter().any(|change| change.other.is_none());
@@ -114,13 +114,7 @@ impl Join {
                 if !missing {
                     return Ok(columns);
                 }
-                let mut next = 0;
-                let place = |change: &Change| {
-                    next += u32::from(change.other.is_some());
-                    change.other.map(|_| next - 1)
-                };
-                let places: UInt32Array = piece.iter().map(place).collect();
-                columns.iter().map(|column| take(column, &places, None).internal(|| "rows of a join".into())).collect()
+                pick(&columns, &spread(piece.iter().map(|change| change.other.is_some())), "rows of a join")
             };
             let mut columns = match (self.is_half(), arrived.input) {
                 (true, 0) => own()?,
@@ -131,16 +125,9 @@ impl Join {
             if self.updates {
                 columns.push(Arc::new(Int8Array::from_iter_values(piece.iter().map(|change| change.kind as i8))));
             }
-            let batch = RecordBatch::try_new(self.output.clone(), columns);
-            scope.out.emit(batch.internal(|| "output of a join".into())?)?;
+            scope.emit(&self.output, columns, "output of a join")?;
         }
         changes.clear();
         Ok(())
     }
-}
-
-/// Rows by position; NULLs where there is none.
-fn pick(batch: &RecordBatch, rows: &UInt32Array) -> Result<Vec<ArrayRef>> {
-    let pick = |column: &ArrayRef| take(column, rows, None).internal(|| "picking rows".into());
-    batch.columns().iter().map(pick).collect()
 }

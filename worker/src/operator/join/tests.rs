@@ -7,6 +7,7 @@ use crate::state::Kind;
 use arrow_array::{Int8Array, Int64Array};
 use ef_proto::expr::{BinaryOp, Expr};
 use ef_proto::schema::DataType;
+use ef_proto::schema::RowKind;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;

@@ -119,8 +119,7 @@ impl Pairs {
         self.restrict(sides, pairs, scope.now_ms)?;
         for part in pairs.chunks(BATCH_ROWS) {
             let columns = self.columns(sides, part)?;
-            let rows = RecordBatch::try_new(self.schema.clone(), columns).internal(|| "rows of a lookup".into())?;
-            scope.out.emit(rows)?;
+            scope.emit(&self.schema, columns, "rows of a lookup")?;
         }
         pairs.clear();
         Ok(())
@@ -141,20 +140,16 @@ impl Pairs {
         let passes = filter.passes(&batch, &EvalContext::at(now_ms))?;
         let mut passes = passes.values().iter();
         let all = std::mem::take(pairs);
-        let mut at = 0;
-        while at < all.len() {
-            let row = all[at].0;
-            let of_row = all[at..].iter().take_while(|pair| pair.0 == row).count();
+        for of_row in all.chunk_by(|a, b| a.0 == b.0) {
             let before = pairs.len();
-            for pair in &all[at..at + of_row] {
+            for pair in of_row {
                 if pair.1.is_some() && passes.next() == Some(true) {
                     pairs.push(*pair);
                 }
             }
             if self.outer && pairs.len() == before {
-                pairs.push((row, None));
+                pairs.push((of_row[0].0, None));
             }
-            at += of_row;
         }
         Ok(())
     }

@@ -3,15 +3,14 @@
 //! input batch only what is different after it leaves.
 
 use super::frames::FrameState;
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{Context, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::Selection;
+use crate::operator::batches::take_retractions;
 use crate::operator::keyed::{Entry, Keyed, put_bytes, take_bytes, take_u32};
 use crate::operator::row_format::RowFormat;
 use crate::operator::state::AnyState;
 use crate::operator::{Operator, Scope, key_types};
-use arrow_array::cast::AsArray;
-use arrow_array::types::Int8Type;
 use arrow_array::{Array, ArrayRef, Int8Array, RecordBatch};
 use arrow_schema::SchemaRef;
 use arrow_select::concat::concat;
@@ -177,8 +176,7 @@ impl ByValue {
             columns.extend(self.results.decode(piece.iter().map(|change| &*change.result), what)?);
             columns
                 .push(std::sync::Arc::new(Int8Array::from_iter_values(piece.iter().map(|change| change.kind as i8))));
-            let batch = RecordBatch::try_new(self.output.clone(), columns);
-            scope.out.emit(batch.internal(|| "output of an OVER window".into())?)?;
+            scope.emit(&self.output, columns, "output of an OVER window")?;
         }
         Ok(())
     }
@@ -190,15 +188,7 @@ impl Operator for ByValue {
             return Ok(());
         }
         self.sorted.on_clock(scope.now_ms, scope.store)?;
-        let kinds = self.plan.retracting.then(|| batch.remove_column(batch.num_columns() - 1));
-        let kinds = kinds.as_ref().map(|kinds| kinds.as_primitive_opt::<Int8Type>().map(|kinds| kinds.values()));
-        if kinds == Some(None) {
-            return Err(Error::new(Code::Internal, "a changelog without its `_op` column"));
-        }
-        let retracts = |row: usize| {
-            let kind = kinds.flatten().and_then(|kinds| RowKind::from_i8(kinds[row]));
-            kind.is_some_and(RowKind::retracts)
-        };
+        let retracts = take_retractions(&mut batch, self.plan.retracting)?;
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         let ids = self.sorted.find(&keys, Selection::All(batch.num_rows()), scope.store)?;
         let by: Vec<ArrayRef> = self.plan.order.iter().map(|order| batch.column(order.column).clone()).collect();
@@ -209,7 +199,7 @@ impl Operator for ByValue {
         for (at, id) in ids.into_iter().enumerate() {
             let (order, row) = (orders.row(at), rows.row(at));
             let (order, row) = (order.as_ref(), row.as_ref());
-            let gone = self.sorted.change(id, |sorted| match retracts(at) {
+            let gone = self.sorted.change(id, |sorted| match retracts[at] {
                 true => sorted.remove(order, row),
                 false => {
                     sorted.insert(order, row);

@@ -6,7 +6,8 @@ use super::stored::{Groups, Place};
 use crate::error::{Context, Result};
 use crate::frame::BATCH_ROWS;
 use crate::operator::Scope;
-use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
+use crate::operator::batches::spread;
+use arrow_array::{Array, ArrayRef, UInt32Array};
 use arrow_select::concat::concat;
 use arrow_select::take::take;
 use ef_proto::plan;
@@ -68,9 +69,7 @@ impl Over {
         }
         groups.frames = frames;
         columns.extend(results.into_iter().flatten());
-        let batch =
-            RecordBatch::try_new(self.output.clone(), columns).internal(|| "output of an OVER window".into())?;
-        scope.out.emit(batch)?;
+        scope.emit(&self.output, columns, "output of an OVER window")?;
         for id in ids {
             self.state.values.trim(*id, until_ms, self.lag);
             self.state.changed(*id);
@@ -85,13 +84,7 @@ impl Groups {
     fn lag(&self, places: &[Place], lag: &plan::Lag) -> Result<ArrayRef> {
         let source = |place: &Place| place.1.checked_sub(lag.offset as usize).map(|at| (place.0, at));
         let values = self.decode(places.iter().filter_map(source))?.swap_remove(lag.column);
-        let mut next = 0;
-        let place = |place: &Place| {
-            let is_there = source(place).is_some();
-            next += u32::from(is_there);
-            is_there.then(|| next - 1)
-        };
-        let at: UInt32Array = places.iter().map(place).collect();
+        let at = spread(places.iter().map(|place| source(place).is_some()));
         let Some(column) = lag.default.filter(|_| at.null_count() > 0) else {
             return take(&values, &at, None).internal(|| "values of LAG".into());
         };

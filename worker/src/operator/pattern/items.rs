@@ -6,6 +6,7 @@ use crate::error::{Context, Result};
 use crate::expr::{EvalContext, Program};
 use crate::keys::Selection;
 use crate::operator::accumulate::Accumulators;
+use crate::operator::batches::pick;
 use crate::operator::keyed::put_bytes;
 use crate::operator::row_format::RowFormat;
 use arrow_array::cast::AsArray;
@@ -162,7 +163,7 @@ impl Items {
 
     /// The items that are asked for, with a value for each path, but for aggregates; one NULL for the others.
     fn picked(&self, wanted: &BTreeSet<usize>, rows: &mut Rows, paths: &[&Path], next: Next) -> Result<Vec<ArrayRef>> {
-        let pick = |rows: Range<u64>, kind: &Pick| match kind {
+        let row_of = |rows: Range<u64>, kind: &Pick| match kind {
             Pick::First(Picked { offset, .. }) => rows.start.checked_add(*offset).filter(|row| *row < rows.end),
             Pick::Last(Picked { offset, .. }) => (*offset < rows.end - rows.start).then(|| rows.end - 1 - offset),
             Pick::Aggregate(_) => None,
@@ -171,7 +172,8 @@ impl Items {
         for item in wanted {
             let Item { variable, kind } = &self.items[*item];
             if let Pick::First(Picked { column, .. }) | Pick::Last(Picked { column, .. }) = kind {
-                let from: Vec<Option<u64>> = paths.iter().map(|path| pick(path.rows(*variable, next), kind)).collect();
+                let from: Vec<Option<u64>> =
+                    paths.iter().map(|path| row_of(path.rows(*variable, next), kind)).collect();
                 picked.push((*item, *column, from));
             }
         }
@@ -445,9 +447,7 @@ impl Current<'_> {
             }
             if self.items.items[*item].variable.is_none_or(|of| of == variable) {
                 if columns.is_none() {
-                    let repeat =
-                        |column: &ArrayRef| take(column, &same, None).internal(|| "values of a pattern".into());
-                    columns = Some(self.batch.columns().iter().map(repeat).collect::<Result<Vec<ArrayRef>>>()?);
+                    columns = Some(pick(self.batch.columns(), &same, "values of a pattern")?);
                 }
                 let at = vec![0; runs.len()];
                 let columns = columns.as_deref().unwrap_or_default();

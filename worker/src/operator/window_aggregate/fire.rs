@@ -2,12 +2,12 @@
 
 use super::pane::{Pane, Span};
 use super::{SPARE, WindowAggregate};
-use crate::error::{Context, Result};
+use crate::error::Result;
 use crate::frame::BATCH_ROWS;
 use crate::keys::KeyTable;
 use crate::operator::Scope;
 use crate::operator::accumulate::Accumulators;
-use arrow_array::{ArrayRef, Int64Array, RecordBatch, TimestampMillisecondArray};
+use arrow_array::{ArrayRef, Int64Array, TimestampMillisecondArray};
 use std::sync::Arc;
 
 impl WindowAggregate {
@@ -117,9 +117,7 @@ impl WindowAggregate {
             columns.extend(accumulators.finish(groups)?);
             let rows = groups.len();
             columns.extend([self.bound(start, rows), self.bound(end, rows), self.instant(end - 1, rows)]);
-            let batch =
-                RecordBatch::try_new(self.schema.clone(), columns).internal(|| "window aggregate's output".into())?;
-            scope.out.emit(batch)?;
+            scope.emit(&self.schema, columns, "window aggregate's output")?;
         }
         Ok(())
     }
@@ -154,8 +152,7 @@ impl WindowAggregate {
                 // In front of the number of rows.
                 let slice_end = Int64Array::from(vec![span.0; groups.len()]);
                 columns.insert(columns.len() - 1, Arc::new(slice_end));
-                let batch = RecordBatch::try_new(self.schema.clone(), columns).internal(|| "partial results".into())?;
-                scope.out.emit(batch)?;
+                scope.emit(&self.schema, columns, "partial results")?;
             }
             self.forget(pane, span, scope)?;
         }

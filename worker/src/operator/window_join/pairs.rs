@@ -5,15 +5,15 @@
 
 use crate::error::{Context, Result};
 use crate::frame::BATCH_ROWS;
+use crate::keys::normal_floats;
 use crate::operator::Emit;
+use crate::operator::batches::{null_keys, pick};
 use arrow_array::cast::AsArray;
-use arrow_array::types::{Float32Type, Float64Type, Int64Type};
+use arrow_array::types::Int64Type;
 use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch, UInt32Array, new_null_array};
-use arrow_buffer::NullBuffer;
 use arrow_row::{RowConverter, SortField};
-use arrow_schema::{ArrowError, DataType as Arrow, Schema as ArrowSchema, SchemaRef};
+use arrow_schema::{DataType as Arrow, Schema as ArrowSchema, SchemaRef};
 use arrow_select::filter::{filter_record_batch, prep_null_mask_filter};
-use arrow_select::take::take;
 use ef_proto::plan::JoinKind;
 use foldhash::fast::RandomState;
 use std::collections::HashMap;
@@ -66,7 +66,8 @@ impl Pairs {
             let (l, r) = (vec![Some(()); left.num_rows()], vec![Some(()); right.num_rows()]);
             return self.join_by(left, right, &l, &r, now_ms, out);
         }
-        let nulls = [null_keys(left, &self.keys[0]), null_keys(right, &self.keys[1])];
+        let nulls = [(left, &self.keys[0]), (right, &self.keys[1])]
+            .map(|(batch, keys)| null_keys(keys.iter().map(|key| batch.column(*key))));
         let present = |side: usize, row: usize| nulls[side].as_ref().is_none_or(|nulls| nulls.is_valid(row));
         match &self.converter {
             None => {
@@ -78,7 +79,7 @@ impl Pairs {
             }
             Some(converter) => {
                 let rows = |side: usize, batch: &RecordBatch| {
-                    let columns: Vec<_> = self.keys[side].iter().map(|c| canonical(batch.column(*c))).collect();
+                    let columns: Vec<_> = self.keys[side].iter().map(|c| normal_floats(batch.column(*c))).collect();
                     converter.convert_columns(&columns).internal(|| "encoding join keys".into())
                 };
                 let (l, r) = (rows(0, left)?, rows(1, right)?);
@@ -158,8 +159,8 @@ impl Pairs {
             return Ok(());
         }
         let (left_rows, right_rows) = (UInt32Array::from(std::mem::take(l)), UInt32Array::from(std::mem::take(r)));
-        let mut columns = pick(left, &left_rows)?;
-        columns.extend(pick(right, &right_rows)?);
+        let mut columns = pick(left.columns(), &left_rows, "picking rows")?;
+        columns.extend(pick(right.columns(), &right_rows, "picking rows")?);
         let mut pairs = RecordBatch::try_new(self.pair.clone(), columns).internal(|| "pairing rows".into())?;
         let mut mark = |i: usize| {
             matched[0][left_rows.value(i) as usize] = true;
@@ -188,7 +189,7 @@ impl Pairs {
         each_piece(matched, false, |rows| {
             let other = if side == 0 { &self.right } else { &self.left };
             let nulls = other.fields().iter().map(|field| new_null_array(field.data_type(), rows.len()));
-            let own = pick(batch, &rows)?;
+            let own = pick(batch.columns(), &rows, "picking rows")?;
             let columns: Vec<ArrayRef> =
                 if side == 0 { own.into_iter().chain(nulls).collect() } else { nulls.chain(own).collect() };
             out.emit(RecordBatch::try_new(self.pair.clone(), columns).internal(|| "rows without a partner".into())?)
@@ -198,7 +199,7 @@ impl Pairs {
 
 fn emit_where(batch: &RecordBatch, matched: &[bool], wanted: bool, out: &mut dyn Emit) -> Result<()> {
     each_piece(matched, wanted, |rows| {
-        let columns = pick(batch, &rows)?;
+        let columns = pick(batch.columns(), &rows, "picking rows")?;
         out.emit(RecordBatch::try_new(batch.schema(), columns).internal(|| "rows of a semi join".into())?)
     })
 }
@@ -210,31 +211,4 @@ fn each_piece(matched: &[bool], wanted: bool, mut each: impl FnMut(UInt32Array) 
         each(UInt32Array::from_iter_values(rows.by_ref().take(BATCH_ROWS)))?;
     }
     Ok(())
-}
-
-fn pick(batch: &RecordBatch, rows: &UInt32Array) -> Result<Vec<ArrayRef>> {
-    let picked: std::result::Result<Vec<_>, ArrowError> =
-        batch.columns().iter().map(|column| take(column, rows, None)).collect();
-    picked.internal(|| "picking rows".into())
-}
-
-/// Valid where all key columns are.
-fn null_keys(batch: &RecordBatch, keys: &[usize]) -> Option<NullBuffer> {
-    keys.iter()
-        .fold(None, |nulls, column| NullBuffer::union(nulls.as_ref(), batch.column(*column).logical_nulls().as_ref()))
-}
-
-/// Doubles that SQL calls equal with equal bits: -0.0 as 0.0, every NaN as one.
-fn canonical(column: &ArrayRef) -> ArrayRef {
-    match column.data_type() {
-        Arrow::Float64 => {
-            let values = column.as_primitive::<Float64Type>();
-            Arc::new(values.unary::<_, Float64Type>(|v| if v.is_nan() { f64::NAN } else { v + 0.0 }))
-        }
-        Arrow::Float32 => {
-            let values = column.as_primitive::<Float32Type>();
-            Arc::new(values.unary::<_, Float32Type>(|v| if v.is_nan() { f32::NAN } else { v + 0.0 }))
-        }
-        _ => column.clone(),
-    }
 }

@@ -1,0 +1,36 @@
+//! Steps on batches and their columns that several operators take.
+
+use crate::error::{Code, Context, Error, Result};
+use arrow_array::cast::AsArray;
+use arrow_array::types::Int8Type;
+use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
+use arrow_buffer::NullBuffer;
+use arrow_select::take::take;
+use ef_proto::schema::RowKind;
+
+/// Rows by position; NULLs where there is none. `what` begins the message of an error.
+pub fn pick(columns: &[ArrayRef], rows: &UInt32Array, what: &str) -> Result<Vec<ArrayRef>> {
+    columns.iter().map(|column| take(column, rows, None).internal(|| what.into())).collect()
+}
+
+/// Positions that spread a column over more rows: each row that has a value gets the next one, the others NULL.
+pub fn spread(has_value: impl Iterator<Item = bool>) -> UInt32Array {
+    let mut positions = 0..;
+    has_value.map(|has_value| if has_value { positions.next() } else { None }).collect()
+}
+
+/// Valid where all key columns are.
+pub fn null_keys<'a>(keys: impl IntoIterator<Item = &'a ArrayRef>) -> Option<NullBuffer> {
+    keys.into_iter().fold(None, |nulls, key| NullBuffer::union(nulls.as_ref(), key.logical_nulls().as_ref()))
+}
+
+/// For each row whether it takes an earlier one back. A changelog loses its column `_op`.
+pub fn take_retractions(batch: &mut RecordBatch, is_changelog: bool) -> Result<Vec<bool>> {
+    if !is_changelog {
+        return Ok(vec![false; batch.num_rows()]);
+    }
+    let kinds = batch.remove_column(batch.num_columns() - 1);
+    let kinds = kinds.as_primitive_opt::<Int8Type>();
+    let kinds = kinds.ok_or_else(|| Error::new(Code::Internal, "a changelog without its `_op` column"))?;
+    Ok(kinds.values().iter().map(|kind| RowKind::from_i8(*kind).is_some_and(RowKind::retracts)).collect())
+}
