@@ -185,16 +185,10 @@ impl Operator for GroupAggregate {
 
         // Rows of the output: (position in `old` or, after those, in `new`; position in `touched`; kind).
         let mut changed = vec![false; known.len()];
-        {
-            let mut positions = Vec::with_capacity(known.len());
-            for (i, group) in touched.iter().enumerate() {
-                if self.state.is_live(*group) {
-                    positions.push(i);
-                }
-            }
-            for (old, new) in old.iter().zip(&new) {
-                mark_changes(old, new, &positions, &mut changed)?;
-            }
+        let mut positions = Vec::with_capacity(known.len());
+        positions.extend((0..touched.len()).filter(|i| self.state.is_live(touched[*i])));
+        for (old, new) in old.iter().zip(&new) {
+            mark_changes(old, new, &positions, &mut changed);
         }
         let (mut values, mut keys, mut kinds) = (Vec::new(), Vec::new(), Vec::new());
         let mut at_old = 0u32;

@@ -184,12 +184,7 @@ impl Lane for Box<[u8]> {
 
     fn get(input: &mut &[u8]) -> Result<Box<[u8]>> {
         let len = u32::from_le_bytes(take(input)?) as usize;
-        if input.len() < len {
-            return Err(Error::corrupt("a value in the state is cut short"));
-        }
-        let (value, rest) = input.split_at(len);
-        *input = rest;
-        Ok(value.into())
+        input.split_off(..len).map(Box::from).ok_or_else(|| Error::corrupt("a value in the state is cut short"))
     }
 
     fn heap_bytes(&self) -> usize {

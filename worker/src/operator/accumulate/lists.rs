@@ -1,7 +1,7 @@
 //! ARRAY_AGG: all values of a group in order of arrival, NULL among them.
 
 use super::Rows;
-use super::kinds::{Kind, needed};
+use super::kinds::{Kind, get_option, needed, put_option};
 use super::lane::{Lane, take};
 use super::numbers::State;
 use crate::error::{Context, Error, Result};
@@ -46,8 +46,7 @@ impl<L: Lane> State for List<L> {
         out.extend_from_slice(&(self.values.len() as u32).to_le_bytes());
         for (sequence, value) in &self.values {
             out.extend_from_slice(&sequence.to_le_bytes());
-            out.push(u8::from(value.is_some()));
-            value.iter().for_each(|value| value.put(out));
+            put_option(value, out);
         }
     }
 
@@ -55,8 +54,7 @@ impl<L: Lane> State for List<L> {
         let mut list = List::default();
         for _ in 0..u32::from_le_bytes(take(input)?) {
             let sequence = u64::from_le_bytes(take(input)?);
-            let value = if take(input)? == [0] { None } else { Some(L::get(input)?) };
-            list.push(sequence, value);
+            list.push(sequence, get_option(input)?);
         }
         Ok(list)
     }

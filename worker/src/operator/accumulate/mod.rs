@@ -90,10 +90,10 @@ impl Rows<'_> {
 }
 
 /// One aggregate over all groups. Dispatched once a batch.
-trait Accumulator: Send {
+trait Accumulator: Any + Send {
     fn resize(&mut self, groups: usize);
     fn update(&mut self, arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<()>;
-    fn merge(&mut self, groups: &[u32], other: &dyn Accumulator, from: Option<&[u32]>) -> Result<()>;
+    fn merge(&mut self, groups: &[u32], other: &dyn Accumulator) -> Result<()>;
     fn merge_states(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()>;
     fn states(&self, groups: &[u32]) -> Result<Vec<ArrayRef>>;
     fn finish(&self, groups: &[u32]) -> Result<ArrayRef>;
@@ -103,7 +103,6 @@ trait Accumulator: Send {
     fn reset(&mut self, group: u32);
     fn clear(&mut self);
     fn memory_bytes(&self) -> usize;
-    fn as_any(&self) -> &dyn Any;
 }
 
 struct Column<K: Kind> {
@@ -138,14 +137,10 @@ impl<K: Kind> Accumulator for Column<K> {
         Ok(())
     }
 
-    fn merge(&mut self, groups: &[u32], other: &dyn Accumulator, from: Option<&[u32]>) -> Result<()> {
-        let other: &Column<K> = other.as_any().downcast_ref().expect("panes of one operator have the same aggregates");
-        match from {
-            None => groups.iter().zip(&other.cells).try_for_each(|(to, cell)| self.merge_cell(*to, cell)),
-            Some(from) => {
-                groups.iter().zip(from).try_for_each(|(to, from)| self.merge_cell(*to, &other.cells[*from as usize]))
-            }
-        }
+    fn merge(&mut self, groups: &[u32], other: &dyn Accumulator) -> Result<()> {
+        let other: &Column<K> =
+            (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
+        groups.iter().zip(&other.cells).try_for_each(|(to, cell)| self.merge_cell(*to, cell))
     }
 
     fn merge_states(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()> {
@@ -183,10 +178,6 @@ impl<K: Kind> Accumulator for Column<K> {
 
     fn memory_bytes(&self) -> usize {
         self.cells.capacity() * std::mem::size_of::<K::Cell>() + self.heap
-    }
-
-    fn as_any(&self) -> &dyn Any {
-        self
     }
 }
 
@@ -253,13 +244,12 @@ fn accumulator(of: &Aggregate, retracting: bool) -> Result<Box<dyn Accumulator>>
 /// The accumulators of an operator's aggregates, over one set of groups.
 pub struct Accumulators {
     list: Vec<(Aggregate, Box<dyn Accumulator>)>,
-    len: usize,
 }
 
 impl Accumulators {
     pub fn new(aggregates: &[Aggregate], retracting: bool) -> Result<Accumulators> {
         let list = aggregates.iter().map(|of| Ok((of.clone(), accumulator(of, retracting)?))).collect::<Result<_>>()?;
-        Ok(Accumulators { list, len: 0 })
+        Ok(Accumulators { list })
     }
 
     /// Columns of the input that [`Accumulators::update`] reads.
@@ -272,7 +262,6 @@ impl Accumulators {
 
     /// Makes room for groups below `groups`.
     pub fn resize(&mut self, groups: usize) {
-        self.len = self.len.max(groups);
         self.list.iter_mut().for_each(|(_, accumulator)| accumulator.resize(groups));
     }
 
@@ -313,12 +302,12 @@ impl Accumulators {
         Ok(())
     }
 
-    /// Merges group `from[i]` of `other` (or i, where None) into group `groups[i]`.
-    pub fn merge(&mut self, groups: &[u32], other: &Accumulators, from: Option<&[u32]>) -> Result<()> {
+    /// Merges group i of `other` into group `groups[i]`.
+    pub fn merge(&mut self, groups: &[u32], other: &Accumulators) -> Result<()> {
         self.list
             .iter_mut()
             .zip(&other.list)
-            .try_for_each(|((_, mine), (_, theirs))| mine.merge(groups, theirs.as_ref(), from))
+            .try_for_each(|((_, mine), (_, theirs))| mine.merge(groups, theirs.as_ref()))
     }
 
     /// Merges partial results ([`Aggregate::state_types`] for each aggregate, in order) into the groups.
@@ -369,7 +358,6 @@ impl Accumulators {
     }
 
     pub fn clear(&mut self) {
-        self.len = 0;
         self.list.iter_mut().for_each(|(_, accumulator)| accumulator.clear());
     }
 
@@ -439,7 +427,7 @@ mod tests {
         let mut slice = make();
         slice.update(&[0; 100], std::slice::from_ref(&column), None, 0, Selection::All(100)).unwrap();
         let mut merged = make();
-        (0..800).for_each(|_| merged.merge(&[0], &slice, None).unwrap());
+        (0..800).for_each(|_| merged.merge(&[0], &slice).unwrap());
         assert_eq!(merged.memory_bytes(), slice.memory_bytes());
     }
 }

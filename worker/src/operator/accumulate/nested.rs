@@ -63,9 +63,10 @@ impl Accumulator for Nested {
         self.bytes.update(arg.as_ref(), rows)
     }
 
-    fn merge(&mut self, groups: &[u32], other: &dyn Accumulator, from: Option<&[u32]>) -> Result<()> {
-        let other: &Nested = other.as_any().downcast_ref().expect("panes of one operator have the same aggregates");
-        self.bytes.merge(groups, other.bytes.as_ref(), from)
+    fn merge(&mut self, groups: &[u32], other: &dyn Accumulator) -> Result<()> {
+        let other: &Nested =
+            (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
+        self.bytes.merge(groups, other.bytes.as_ref())
     }
 
     fn merge_states(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()> {
@@ -108,10 +109,6 @@ impl Accumulator for Nested {
 
     fn memory_bytes(&self) -> usize {
         self.bytes.memory_bytes()
-    }
-
-    fn as_any(&self) -> &dyn Any {
-        self
     }
 }
 

@@ -112,11 +112,11 @@ impl Accumulator for Own {
         Ok(())
     }
 
-    fn merge(&mut self, groups: &[u32], other: &dyn Accumulator, from: Option<&[u32]>) -> Result<()> {
-        let other: &Own = other.as_any().downcast_ref().expect("panes of one operator have the same aggregates");
+    fn merge(&mut self, groups: &[u32], other: &dyn Accumulator) -> Result<()> {
+        let other: &Own = (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
         let (mut to, mut merged): (Vec<u32>, Vec<Option<&[u8]>>) = (Vec::new(), Vec::new());
         for (i, group) in groups.iter().enumerate() {
-            let Some(theirs) = &other.states[from.map_or(i, |from| from[i] as usize)] else { continue };
+            let Some(theirs) = &other.states[i] else { continue };
             if self.states[*group as usize].is_none() {
                 self.set(*group, Some(theirs.clone()));
                 continue;
@@ -170,10 +170,6 @@ impl Accumulator for Own {
 
     fn memory_bytes(&self) -> usize {
         self.states.capacity() * size_of::<State>() + self.places.capacity() * size_of::<u32>() + self.heap
-    }
-
-    fn as_any(&self) -> &dyn Any {
-        self
     }
 }
 

@@ -1,6 +1,5 @@
 //! Which results of a batch's keys differ from those before it.
 
-use crate::error::Result;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Decimal128Type, Float32Type, Float64Type, Int64Type};
 use arrow_array::{Array, ArrayRef};
@@ -8,7 +7,7 @@ use arrow_schema::DataType as Arrow;
 use ef_proto::keys::float_bits;
 
 /// Sets `changed[i]` where `old[i]` and `new[positions[i]]` differ. Floats compare by SQL's equality.
-pub fn mark_changes(old: &ArrayRef, new: &ArrayRef, positions: &[usize], changed: &mut [bool]) -> Result<()> {
+pub fn mark_changes(old: &ArrayRef, new: &ArrayRef, positions: &[usize], changed: &mut [bool]) {
     fn mark(
         old: &ArrayRef,
         new: &ArrayRef,
@@ -65,5 +64,4 @@ pub fn mark_changes(old: &ArrayRef, new: &ArrayRef, positions: &[usize], changed
             mark(old, new, positions, changed, |i, j| a[i] == b[j]);
         }
     }
-    Ok(())
 }

@@ -49,7 +49,7 @@ impl Merged {
         self.accumulators.resize(self.keys.bound());
         for span in spans {
             let pane = &panes[span];
-            self.accumulators.merge(&pane.merged, &pane.accumulators, None)?;
+            self.accumulators.merge(&pane.merged, &pane.accumulators)?;
             pane.merged.iter().for_each(|group| self.seen[*group as usize] = self.windows);
         }
         let all = 0..self.seen.len() as u32;

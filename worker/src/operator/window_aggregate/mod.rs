@@ -18,6 +18,7 @@ use arrow_schema::{DataType as Arrow, SchemaRef, TimeUnit};
 use ef_proto::checkpoint::Contents;
 use ef_proto::plan::{self, Aggregate, AggregateFunction, Output, Phase, Time, Window};
 use ef_proto::schema::{DataType, Schema};
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -259,10 +260,7 @@ impl Operator for WindowAggregate {
         }
         if self.disk {
             for (span, stored) in spans.into_iter().filter(|(_, stored)| !stored.is_empty()) {
-                if !self.panes.contains_key(&span) {
-                    self.panes.insert(span, Pane::new(&self.key_types, &self.plan.aggregates)?);
-                }
-                let pane = self.panes.get_mut(&span).expect("inserted above");
+                let pane = self.pane(span)?;
                 pane.spilled = true;
                 pane.stored.extend(&stored);
             }
@@ -307,13 +305,19 @@ impl Operator for WindowAggregate {
 }
 
 impl WindowAggregate {
+    /// The pane of a slice; an empty one if the slice is new.
+    fn pane(&mut self, span: Span) -> Result<&mut Pane> {
+        let new = || Pane::new(&self.key_types, &self.plan.aggregates);
+        Ok(match self.panes.entry(span) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(self.spare.pop().map_or_else(new, Ok)?),
+        })
+    }
+
     fn take_in(&mut self, pending: &mut (Option<Span>, Vec<(Vec<u8>, Vec<u8>)>)) -> Result<()> {
         if let Some(span) = pending.0 {
-            if !self.panes.contains_key(&span) {
-                self.panes.insert(span, Pane::new(&self.key_types, &self.plan.aggregates)?);
-            }
-            let pane = self.panes.get_mut(&span).expect("inserted above");
-            self.arrived = self.arrived.max(1 + pane.take_in(&pending.1)?);
+            let latest = self.pane(span)?.take_in(&pending.1)?;
+            self.arrived = self.arrived.max(1 + latest);
             pending.1.clear();
         }
         Ok(())

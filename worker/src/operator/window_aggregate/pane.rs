@@ -8,7 +8,7 @@
 //! slower and slower. Only where a key group has many keys a range takes their place.
 
 use crate::error::{Error, Result};
-use crate::keys::{KeyTable, Selection, hash_rows};
+use crate::keys::{KeyTable, Selection};
 use crate::operator::accumulate::Accumulators;
 use crate::operator::group_set::GroupSet;
 use crate::operator::store_keys::StoreKeys;
@@ -225,13 +225,9 @@ impl Pane {
             return Ok(0);
         }
         let keys: Vec<&[u8]> = entries.iter().map(|(key, _)| key.as_slice()).collect();
-        let columns = self.keys.decode(&keys)?;
-        let (mut hashes, mut groups) = (Vec::new(), Vec::new());
-        hash_rows(&columns, &mut hashes)?;
-        self.intern(&columns, &hashes, Selection::All(entries.len()), &mut groups)?;
-        let fresh = if self.spilled { 0 } else { COMPLETE };
-        let known = self.flags.len();
-        self.flags.resize(self.keys.bound().max(known), fresh);
+        let groups = self.keys.intern_encoded(&keys, &mut Vec::new())?;
+        self.accumulators.resize(self.keys.bound());
+        self.grow_flags();
         let mut latest = 0;
         for (group, (_, state)) in groups.iter().zip(entries) {
             let group_known = self.spilled && self.flags[*group as usize] & COMPLETE != 0;

@@ -1,7 +1,7 @@
 //! The way of rows into slices: which slice a row belongs to, which rows are late, and what a slice takes in.
 
-use super::pane::{Pane, Span};
-use super::{WindowAggregate, per_milli};
+use super::pane::Span;
+use super::{Scratch, WindowAggregate, per_milli};
 use crate::error::{Code, Context, Error, Result};
 use crate::keys::{Selection, as_i64, hash_rows};
 use crate::operator::accumulate::Accumulators;
@@ -126,29 +126,18 @@ impl WindowAggregate {
     }
 
     pub(super) fn add(&mut self, batch: &RecordBatch) -> Result<()> {
-        let mut scratch = std::mem::take(&mut self.scratch);
+        let scratch = &mut self.scratch;
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         hash_rows(&keys, &mut scratch.hashes)?;
         let first = self.arrived;
         self.arrived += batch.num_rows() as u64;
         let whole = scratch.order.len() == batch.num_rows();
         if scratch.spans.is_empty() {
-            self.scratch = scratch;
             return Ok(());
         }
         if whole && scratch.spans.iter().all(|span| *span == scratch.spans[0]) {
-            let selection = Selection::All(batch.num_rows());
-            self.add_slice(
-                scratch.spans[0],
-                batch.columns(),
-                &keys,
-                &scratch.hashes,
-                selection,
-                first,
-                &mut scratch.groups,
-            )?;
-            self.scratch = scratch;
-            return Ok(());
+            let span = scratch.spans[0];
+            return self.add_slice(span, batch.columns(), &keys, Selection::All(batch.num_rows()), first);
         }
         // Rows of several slices: sort them by slice (stable), take the argument columns once in that order, and
         // give every slice its stretch.
@@ -159,20 +148,15 @@ impl WindowAggregate {
             }
         }
         let mut ends = vec![0usize; distinct.len() + 1];
-        let ordinals: Vec<u32> = {
-            let mut last = 0;
-            scratch
-                .spans
-                .iter()
-                .map(|span| {
-                    if distinct[last] != *span {
-                        last = distinct.iter().position(|known| known == span).expect("collected above");
-                    }
-                    ends[last + 1] += 1;
-                    last as u32
-                })
-                .collect()
+        let mut last = 0;
+        let ordinal = |span: &Span| {
+            if distinct[last] != *span {
+                last = distinct.iter().position(|known| known == span).expect("collected above");
+            }
+            ends[last + 1] += 1;
+            last as u32
         };
+        let ordinals: Vec<u32> = scratch.spans.iter().map(ordinal).collect();
         for i in 1..ends.len() {
             ends[i] += ends[i - 1];
         }
@@ -196,9 +180,8 @@ impl WindowAggregate {
                 .map(|column| column.slice(from.min(column.len()), len.min(column.len().saturating_sub(from))))
                 .collect();
             let selection = Selection::Some(&sorted[from..from + len]);
-            self.add_slice(*span, &part, &keys, &scratch.hashes, selection, first, &mut scratch.groups)?;
+            self.add_slice(*span, &part, &keys, selection, first)?;
         }
-        self.scratch = scratch;
         Ok(())
     }
 
@@ -210,29 +193,22 @@ impl WindowAggregate {
         }
     }
 
-    #[allow(clippy::too_many_arguments)]
+    /// `scratch.hashes` has the hashes of `keys`.
     fn add_slice(
         &mut self,
         span: Span,
         columns: &[ArrayRef],
         keys: &[ArrayRef],
-        hashes: &[u64],
         rows: Selection<'_>,
         first: u64,
-        groups: &mut Vec<u32>,
     ) -> Result<()> {
         if self.pause.is_on() || !self.shown.windows.is_empty() {
             let sliced = self.slicer.is_some();
             self.shown.changed(|window| if sliced { window.1 < span.0 && span.0 <= window.0 } else { *window == span });
         }
-        if !self.panes.contains_key(&span) {
-            let pane = match self.spare.pop() {
-                Some(pane) => pane,
-                None => Pane::new(&self.key_types, &self.plan.aggregates)?,
-            };
-            self.panes.insert(span, pane);
-        }
-        let pane = self.panes.get_mut(&span).expect("inserted above");
+        self.pane(span)?;
+        let pane = self.panes.get_mut(&span).expect("made above");
+        let Scratch { hashes, groups, .. } = &mut self.scratch;
         pane.intern(keys, hashes, rows, groups)?;
         match self.plan.phase {
             Phase::Global => pane.accumulators.merge_states(groups, &columns[self.plan.keys.len()..])?,
