@@ -47,8 +47,8 @@ pub(super) struct Deployment {
     pub last: Arc<AtomicBool>,
 }
 
-/// What a deployment holds beside its tasks. Each task has a share of it, and gives it back before it says that it has
-/// left: when all have left, nothing of the deployment is there any more.
+/// What a deployment holds beside its tasks. Each task has a share of it, and gives it back before its sender of
+/// events: when all have left, nothing of the deployment is there any more.
 struct Held {
     scratch: tempdir::Owned,
     _registration: Option<Registration>,
@@ -240,7 +240,6 @@ impl<'a> Builder<'a> {
                     error.message = hidden.hide(&error.message);
                     let _ = events.blocking_send(TaskEvent::Failed { operator, error });
                 }
-                let _ = events.blocking_send(TaskEvent::Exited);
             };
             // Those that run already leave with `started`.
             thread.spawn(run).map_err(|e| {

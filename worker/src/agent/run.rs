@@ -228,13 +228,10 @@ impl Agent {
                 let operator = if is_broken_channel(&error) { OperatorId(0) } else { operator };
                 if first { vec![Event::Failed { operator, error }] } else { Vec::new() }
             }
-            // The end of them all is the end of the channel.
-            TaskEvent::Exited => Vec::new(),
             _ if self.leaving => Vec::new(),
             TaskEvent::Snapshot { epoch, nodes } => {
                 nodes.into_iter().filter_map(|node| self.acknowledge(epoch, node)).collect()
             }
-            TaskEvent::Declined { epoch, subtask, reason } => vec![Event::Declined { epoch, subtask, reason }],
             TaskEvent::Committed { epoch, subtask } => vec![Event::Committed { epoch, subtask }],
             TaskEvent::CheckpointWanted => vec![Event::CheckpointWanted],
             TaskEvent::Ended { subtasks } => subtasks.into_iter().map(|subtask| Event::Ended { subtask }).collect(),

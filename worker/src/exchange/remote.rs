@@ -60,7 +60,7 @@ pub struct Dial {
 }
 
 impl Exchange {
-    /// Binds and serves on the current tokio runtime, until `shutdown` or drop.
+    /// Binds and serves on the current tokio runtime, until it is dropped.
     pub fn start(listen: SocketAddr) -> Result<Arc<Exchange>> {
         Exchange::start_with(listen, Timing::default(), None)
     }
@@ -111,11 +111,6 @@ impl Exchange {
         self.bridges.clone()
     }
 
-    /// Refuses new connections; open channels continue.
-    pub fn shutdown(&self) {
-        self.stop.notify_one();
-    }
-
     /// Makes these gates available to channels of other workers. Frames may arrive before the tasks run.
     pub fn register(&self, id: &DeploymentId, gates: HashMap<SubtaskId, Inbound>) -> Result<Registration> {
         self.registry.register(id, gates)
@@ -139,6 +134,7 @@ impl Exchange {
     }
 }
 
+/// Refuses new connections; open channels continue.
 impl Drop for Exchange {
     fn drop(&mut self) {
         self.stop.notify_one();

@@ -71,8 +71,4 @@ impl Store for Map {
     }
 
     fn confirm(&mut self, _sequence: u64) {}
-
-    fn memory_bytes(&self) -> usize {
-        0
-    }
 }

@@ -76,10 +76,6 @@ impl Store for MapStore {
     }
 
     fn confirm(&mut self, _sequence: u64) {}
-
-    fn memory_bytes(&self) -> usize {
-        0
-    }
 }
 
 /// What an operator emits.

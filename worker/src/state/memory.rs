@@ -105,9 +105,4 @@ impl Store for MemoryStore {
     }
 
     fn confirm(&mut self, _sequence: u64) {}
-
-    fn memory_bytes(&self) -> usize {
-        let restored = self.restored.iter().map(|(key, value)| key.len() + value.len() + 32).sum::<usize>();
-        restored + self.writer.as_ref().map_or(0, Writer::bytes)
-    }
 }

@@ -65,9 +65,6 @@ pub trait Store: Send {
     /// its files may be reused by later ones.
     fn confirm(&mut self, sequence: u64);
 
-    /// Bytes of memory in use (memtables, caches).
-    fn memory_bytes(&self) -> usize;
-
     /// What makes a call that waits inside the store return soon, with an error. Nothing is written after that.
     fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
         None

@@ -42,11 +42,6 @@ impl RocksShared {
         let buffers = WriteBufferManager::new_write_buffer_manager_with_cache(memory_bytes / 2, false, cache.clone());
         RocksShared { cache, buffers, memtable_bytes: (memory_bytes / 8).clamp(1 << 20, 64 << 20) }
     }
-
-    /// Bytes in use by all databases.
-    pub fn memory_bytes(&self) -> usize {
-        self.cache.get_usage()
-    }
 }
 
 pub struct RocksStore {
@@ -218,7 +213,7 @@ impl Store for RocksStore {
             return Ok(());
         }
         self.flush_batch()?;
-        scan(&self.db, from, Some(to), visit)
+        scan(&self.db, from, to, visit)
     }
 
     fn snapshot(&mut self) -> Result<Staged> {
@@ -268,14 +263,6 @@ impl Store for RocksStore {
         self.unconfirmed = later;
     }
 
-    fn memory_bytes(&self) -> usize {
-        let read = |name| self.db.property_int_value(name).ok().flatten().unwrap_or(0) as usize;
-        self.batch.size_in_bytes()
-            + read("rocksdb.cur-size-all-mem-tables")
-            + read("rocksdb.estimate-table-readers-mem")
-            + read("rocksdb.block-cache-pinned-usage")
-    }
-
     /// A writer that RocksDB holds back until a compaction has caught up is let go, and the compaction ended.
     fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
         let db = Arc::downgrade(&self.db);
@@ -310,14 +297,12 @@ fn link_files(parent: &Restored, db: &Path) -> Result<()> {
 pub(super) fn read_downloaded(parent: &Restored, key_groups: &Range<u16>, visit: Visit<'_>) -> Result<()> {
     let db = DB::open_for_read_only(&Options::default(), parent.directory.path(), false)
         .corrupt(|| format!("cannot open the restored state of subtask {}", parent.state.index))?;
-    scan(&db, &key_groups.start.to_be_bytes(), Some(&key_groups.end.to_be_bytes()), visit)
+    scan(&db, &key_groups.start.to_be_bytes(), &key_groups.end.to_be_bytes(), visit)
 }
 
-fn scan(db: &DB, from: &[u8], to: Option<&[u8]>, visit: Visit<'_>) -> Result<()> {
+fn scan(db: &DB, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<()> {
     let mut options = ReadOptions::default();
-    if let Some(to) = to {
-        options.set_iterate_upper_bound(to);
-    }
+    options.set_iterate_upper_bound(to);
     // What is scanned is rarely read again; the cache is for lookups.
     options.fill_cache(false);
     let mut entries = db.raw_iterator_opt(options);

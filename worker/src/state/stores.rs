@@ -37,17 +37,13 @@ impl Stores {
         }
     }
 
-    fn hot(backend: Backend, memory_bytes: u64) -> u64 {
-        match backend {
+    /// What the operators' own tables may take in all; the rest is the databases'.
+    pub fn hot_bytes(&self, memory_bytes: u64) -> u64 {
+        match self.backend {
             Backend::Memory => memory_bytes,
             // Half is the databases'; a sixth is what a spill takes while it sorts and the tables while they grow.
             Backend::RocksDb => memory_bytes / 3,
         }
-    }
-
-    /// What the operators' own tables may take in all; the rest is the databases'.
-    pub fn hot_bytes(&self, memory_bytes: u64) -> u64 {
-        Stores::hot(self.backend, memory_bytes)
     }
 
     /// For operators without keyed state.
@@ -62,18 +58,12 @@ impl Stores {
         restored: Vec<Restored>,
     ) -> Result<Box<dyn Store>> {
         match self.backend {
-            Backend::Memory if restored.is_empty() => Ok(Box::new(MemoryStore::new(self.db_uid.clone(), key_groups))),
             Backend::Memory => Ok(Box::new(MemoryStore::restore(self.db_uid.clone(), key_groups, &restored)?)),
             #[cfg(feature = "rocksdb")]
             Backend::RocksDb => {
                 let directory = self.work_dir.join(format!("db-{}-{}", subtask.operator, subtask.index));
                 let shared = self.shared.clone().expect("made when the backend is RocksDB");
-                let store = if restored.is_empty() {
-                    RocksStore::open(directory, self.db_uid.clone(), key_groups, shared)?
-                } else {
-                    RocksStore::restore(directory, self.db_uid.clone(), key_groups, shared, &restored)?
-                };
-                Ok(Box::new(store))
+                Ok(Box::new(RocksStore::restore(directory, self.db_uid.clone(), key_groups, shared, &restored)?))
             }
             #[cfg(not(feature = "rocksdb"))]
             Backend::RocksDb => {

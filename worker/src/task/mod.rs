@@ -56,11 +56,6 @@ pub enum TaskEvent {
         epoch: Epoch,
         nodes: Vec<NodeSnapshot>,
     },
-    Declined {
-        epoch: Epoch,
-        subtask: SubtaskId,
-        reason: String,
-    },
     Committed {
         epoch: Epoch,
         subtask: SubtaskId,
@@ -74,8 +69,6 @@ pub enum TaskEvent {
         operator: OperatorId,
         error: Error,
     },
-    /// The thread has ended.
-    Exited,
 }
 
 /// The state of one operator's subtask at a barrier.
@@ -88,7 +81,8 @@ pub struct NodeSnapshot {
     pub contents: Option<Contents>,
 }
 
-/// The channel for a task's events. It is bounded: a task waits if the agent does not keep up.
+/// The channel for a task's events. It is bounded: a task waits if the agent does not keep up. It closes when the
+/// last task has ended.
 pub type Events = tokio::sync::mpsc::Sender<TaskEvent>;
 
 /// Why a task ended early: it was cancelled, or has failed.

@@ -49,10 +49,6 @@ impl CalcProgram {
         Ok(CalcProgram { filter, project, schema: output.to_arrow(), used })
     }
 
-    pub fn schema(&self) -> &SchemaRef {
-        &self.schema
-    }
-
     /// The rows that pass, projected; None when none does.
     pub fn run(&mut self, batch: &RecordBatch, ctx: &EvalContext) -> Result<Option<RecordBatch>> {
         if batch.num_rows() == 0 {

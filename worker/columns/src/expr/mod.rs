@@ -87,16 +87,6 @@ impl Program {
             Some(nulls) => BooleanArray::new(array.values() & nulls.inner(), None),
         })
     }
-
-    /// The value if it is the same for every row.
-    pub fn constant(&self) -> Option<ArrayRef> {
-        self.node.constant().cloned()
-    }
-
-    /// The index if the expression is a bare column.
-    pub fn column(&self) -> Option<usize> {
-        self.node.column()
-    }
 }
 
 pub(crate) fn all_set(bits: &BooleanBuffer) -> bool {

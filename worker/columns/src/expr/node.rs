@@ -66,13 +66,6 @@ impl Node {
         }
     }
 
-    pub fn column(&self) -> Option<usize> {
-        match self {
-            Node::Column(index) => Some(*index),
-            _ => None,
-        }
-    }
-
     pub fn evaluate(&self, rows: &Rows) -> Result<Value> {
         match self {
             Node::Column(index) => Ok(Value::Array(rows.columns[*index].clone())),

@@ -18,7 +18,6 @@ use ef_proto::function::module::{is_native, of_reference};
 use ef_proto::schema::DataType;
 use sandbox::Sandbox;
 use std::collections::{BTreeMap, HashMap};
-use std::fmt;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
 
 enum Module {
@@ -101,12 +100,6 @@ impl Function {
             Module::Native(_) => native::call(&self.name, columns, rows, ty),
             Module::Sandboxed(sandbox) => sandbox.call(&format!("{}{end}", self.name), (columns, rows), more, ty),
         }
-    }
-}
-
-impl fmt::Display for Function {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.name)
     }
 }
 

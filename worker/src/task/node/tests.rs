@@ -99,10 +99,6 @@ impl Store for Told {
     fn confirm(&mut self, sequence: u64) {
         self.say(format!("confirm {sequence}"));
     }
-
-    fn memory_bytes(&self) -> usize {
-        self.0.memory_bytes()
-    }
 }
 
 struct Keyed;
