@@ -32,14 +32,19 @@ pub struct GatedTask {
 impl GatedTask {
     /// Runs until the task is cancelled. After its inputs have ended, it still takes part in checkpoints.
     pub fn run(mut self) -> Exit {
+        match self.read() {
+            Ok(answered) => self.linger(answered),
+            Err(exit) => exit,
+        }
+    }
+
+    /// Reads until the last input has ended; then flushes the operators, and tells the agent.
+    fn read(&mut self) -> Run<Answered> {
         let gate = &self.gate;
-        let watched = self.root.visit(&mut |node| {
+        self.root.visit(&mut |node| {
             node.watch(gate);
             Ok(())
-        });
-        if let Err(exit) = watched {
-            return exit;
-        }
+        })?;
         let channels = self.inputs.len();
         let mut alignment = Alignment::new(channels);
         let mut merge = Merge::new(channels);
@@ -58,27 +63,24 @@ impl GatedTask {
             let received = self.gate.receive(&|channel| alignment.is_blocked(channel) || held(channel), CLOCK);
             let now_ms = (self.clock)();
             first.on_clock(now_ms);
-            let step = match received {
-                Received::Control(Control::Cancel) => return Exit::Cancelled,
+            match received {
+                Received::Control(Control::Cancel) => return Err(Exit::Cancelled),
                 Received::Control(Control::Abort(epoch)) => {
                     alignment.on_abort(epoch);
                     answered.aborted(epoch);
-                    self.control(&Control::Abort(epoch))
+                    self.control(&Control::Abort(epoch))?;
                 }
-                Received::Control(Control::Trigger(epoch)) => {
-                    answered.triggered = epoch;
-                    Ok(())
-                }
-                Received::Control(message) => self.control(&message),
-                Received::Failed(error) => Err(failed(self.root.subtask, &self.root.name, error)),
-                Received::Timeout => Ok(()),
+                Received::Control(Control::Trigger(epoch)) => answered.triggered = epoch,
+                Received::Control(message) => self.control(&message)?,
+                Received::Failed(error) => return Err(failed(self.root.subtask, &self.root.name, error)),
+                Received::Timeout => {}
                 Received::Frame(channel, frame) => {
                     first.hear(channel, &frame, now_ms);
-                    let announced = if silent.hear(channel, &frame) { self.root.outputs.announce() } else { Ok(()) };
+                    if silent.hear(channel, &frame) {
+                        self.root.outputs.announce()?;
+                    }
                     let is_over = matches!(frame, Frame::Watermark(END_OF_TIME));
-                    let times = (&mut merge, &mut silence);
-                    let done = announced
-                        .and_then(|()| self.frame(channel, frame, now_ms, &mut alignment, times, &mut answered));
+                    self.frame(channel, frame, now_ms, &mut alignment, (&mut merge, &mut silence), &mut answered)?;
                     // The channel of a stopped task has no end of time: a later run continues with its rows.
                     if is_over
                         && let Some(input) = unread[channel].take()
@@ -86,27 +88,22 @@ impl GatedTask {
                     {
                         self.root.on_input_end(input, now_ms);
                     }
-                    done
                 }
-            };
-            if let Err(exit) = step.and_then(|()| self.tick(now_ms, &mut clocked_at)) {
-                return exit;
             }
+            self.tick(now_ms, &mut clocked_at)?;
             if alignment.all_ended() {
                 break;
             }
         }
-        self.finish(answered)
+        self.root.on_end((self.clock)())?;
+        tell_ended(&self.events, vec![], |each| self.root.visit(each))?;
+        Ok(answered)
     }
 
-    /// After the last input: flush, tell the agent, and answer for checkpoints until cancelled. No barrier will come any
-    /// more, so a trigger is answered directly; the tasks below have had this one's `End`.
-    fn finish(self, answered: Answered) -> Exit {
-        let GatedTask { mut root, gate, clock, events, .. } = self;
-        let ended = root.on_end(clock()).and_then(|()| tell_ended(&events, vec![], |each| root.visit(each)));
-        if let Err(exit) = ended {
-            return exit;
-        }
+    /// After the last input: answers for checkpoints until cancelled. No barrier will come any more, so a trigger is
+    /// answered directly; the tasks below have had this one's `End`.
+    fn linger(self, answered: Answered) -> Exit {
+        let GatedTask { mut root, gate, events, .. } = self;
         linger(&gate, answered, &mut |act| match act {
             Linger::Control(message) => root.visit(&mut |node| control(node, &message, &events)),
             Linger::Failed(error) => Err(failed(root.subtask, &root.name, error)),

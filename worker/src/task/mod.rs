@@ -93,4 +93,4 @@ pub enum Exit {
 }
 
 /// The result of a step of a task. Err: the task ends.
-type Run = Result<(), Exit>;
+type Run<T = ()> = Result<T, Exit>;

@@ -56,8 +56,6 @@ impl Node {
         outputs: Outputs,
         memory_share: usize,
     ) -> Node {
-        let unconfirmed = VecDeque::new();
-        let cancelled = Arc::default();
         Node {
             subtask,
             name,
@@ -68,9 +66,9 @@ impl Node {
             room: 0,
             keyed: false,
             over: false,
-            cancelled,
+            cancelled: Arc::default(),
             to_publish: None,
-            unconfirmed,
+            unconfirmed: VecDeque::new(),
         }
     }
 
@@ -237,11 +235,7 @@ impl Node {
 
     /// `epoch` is recorded: later snapshots may reuse its files.
     fn confirm(&mut self, epoch: Epoch) {
-        while let Some((e, sequence)) = self.unconfirmed.front().copied() {
-            if e > epoch {
-                break;
-            }
-            self.unconfirmed.pop_front();
+        while let Some((e, sequence)) = self.unconfirmed.pop_front_if(|(e, _)| *e <= epoch) {
             // An older snapshot whose checkpoint has not completed is dropped: its files must not be reused.
             if e == epoch {
                 match &mut self.body {
@@ -263,7 +257,7 @@ impl Node {
     }
 
     /// The epoch up to which a sink has published, if it has reached the requested one since the last call.
-    pub fn published(&mut self) -> std::result::Result<Option<Epoch>, Exit> {
+    pub fn published(&mut self) -> Run<Option<Epoch>> {
         let (Some(wanted), Body::Sink(sink)) = (self.to_publish, &mut self.body) else { return Ok(None) };
         let published = sink.published();
         // The last rows may be sent long after the task has ended.
@@ -283,7 +277,7 @@ impl Node {
     }
 
     /// See [`Sink::lacks_room`](crate::connector::Sink::lacks_room).
-    pub fn lacks_room(&mut self) -> std::result::Result<bool, Exit> {
+    pub fn lacks_room(&mut self) -> Run<bool> {
         match &mut self.body {
             Body::Sink(sink) => sink.lacks_room().map_err(|e| self.sink_failed(e)),
             Body::Operator(_) => Ok(false),

@@ -172,16 +172,7 @@ impl Outputs {
     /// [`super::gated::GatedTask::waits`].
     pub fn announce(&mut self) -> Run {
         self.metrics.is_idle.store(false, Ordering::Relaxed);
-        let operator = self.operator;
-        for out in &mut self.outs {
-            match &mut out.target {
-                Target::Node(child) => child.outputs.announce()?,
-                Target::Exchange(exchange) => {
-                    exchange.broadcast(&Frame::Watermark(i64::MIN)).map_err(|e| Exit::of(operator, e))?;
-                }
-            }
-        }
-        Ok(())
+        self.each(&Frame::Watermark(i64::MIN), &mut |child| child.outputs.announce())
     }
 
     pub fn watermark(&mut self, watermark: i64) -> Run {

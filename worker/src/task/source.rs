@@ -55,29 +55,28 @@ enum Next {
 
 impl SourceTask {
     pub fn run(mut self) -> Exit {
+        let mut answered = Answered::default();
+        match self.read(&mut answered).and_then(|drain| self.end(drain)) {
+            Ok(()) => self.linger(answered),
+            Err(exit) => exit,
+        }
+    }
+
+    /// Reads until the input ends or the job is stopped. True: the open windows are to fire.
+    fn read(&mut self, answered: &mut Answered) -> Run<bool> {
         let gate = &self.gate;
-        let watched = self.outputs.visit(&mut |node| {
+        self.outputs.visit(&mut |node| {
             node.watch(gate);
             Ok(())
-        });
-        if let Err(exit) = watched {
-            return exit;
-        }
-        let mut answered = Answered::default();
-        if self.stop.is_some() {
+        })?;
+        if let Some(drain) = self.stop {
             self.source.stop();
-        }
-        match self.stop {
-            None => {}
-            Some(true) => return self.end_of_time(answered),
-            Some(false) => return self.finish(answered),
+            return Ok(drain);
         }
         let mut clocked_at = (self.clock)();
         let mut wait = Duration::ZERO;
         let mut is_full = false;
-        if let Err(exit) = self.outputs.follow(self.event_time.start()) {
-            return exit;
-        }
+        self.outputs.follow(self.event_time.start())?;
         let mut looks_ahead = self.event_time.looks_ahead();
         // Since when the task only waits for the source, which had nothing to read.
         let mut dry_since: Option<i64> = None;
@@ -100,15 +99,13 @@ impl SourceTask {
                 self.event_time.dry(since(then, now_ms));
             }
             match message {
-                Some(Control::Cancel) => return Exit::Cancelled,
+                Some(Control::Cancel) => return Err(Exit::Cancelled),
                 Some(Control::Stop { drain }) => {
                     self.source.stop();
                     stopping = Some((drain, now_ms + READ_OUT_MS));
                 }
                 Some(message) => {
-                    if let Err(exit) = self.control(message, &mut answered) {
-                        return exit;
-                    }
+                    self.control(message, answered)?;
                     // Control messages come first: a checkpoint must not wait for rows.
                     wait = Duration::ZERO;
                     continue;
@@ -118,55 +115,41 @@ impl SourceTask {
             if let Some((drain, by_ms)) = stopping
                 && (now_ms >= by_ms || self.source.is_dry())
             {
-                return if drain { self.end_of_time(answered) } else { self.finish(answered) };
+                return Ok(drain);
             }
-            let step = match looks_ahead {
-                _ if is_full => Ok(Next::Hold),
-                true => self.look_ahead(now_ms).map(|done| {
-                    looks_ahead = !done;
+            let next = match looks_ahead {
+                _ if is_full => Next::Hold,
+                true => {
+                    looks_ahead = !self.look_ahead(now_ms)?;
                     Next::Go
-                }),
-                false => self.step(now_ms),
-            };
-            let step = step.and_then(|next| {
-                if now_ms - clocked_at >= 10 {
-                    clocked_at = now_ms;
-                    self.count();
-                    self.outputs.follow(self.event_time.on_clock(now_ms))?;
-                    if self.source.wants_checkpoint() {
-                        send(&self.events, TaskEvent::CheckpointWanted)?;
-                    }
-                    let events = &self.events;
-                    is_full = false;
-                    self.outputs.visit(&mut |node| {
-                        node.on_clock(now_ms)?;
-                        is_full |= node.lacks_room()?;
-                        tell_published(node, events)
-                    })?;
                 }
-                Ok(next)
-            });
-            match step {
-                Err(exit) => return exit,
-                Ok(Next::Go) => wait = Duration::ZERO,
-                Ok(Next::Hold) => wait = HOLD,
-                Ok(Next::Wait(ms)) => {
-                    if let Err(exit) = self.outputs.follow(self.event_time.wait(now_ms)) {
-                        return exit;
-                    }
+                false => self.step(now_ms)?,
+            };
+            if now_ms - clocked_at >= 10 {
+                clocked_at = now_ms;
+                self.count();
+                self.outputs.follow(self.event_time.on_clock(now_ms))?;
+                if self.source.wants_checkpoint() {
+                    send(&self.events, TaskEvent::CheckpointWanted)?;
+                }
+                let events = &self.events;
+                is_full = false;
+                self.outputs.visit(&mut |node| {
+                    node.on_clock(now_ms)?;
+                    is_full |= node.lacks_room()?;
+                    tell_published(node, events)
+                })?;
+            }
+            match next {
+                Next::Go => wait = Duration::ZERO,
+                Next::Hold => wait = HOLD,
+                Next::Wait(ms) => {
+                    self.outputs.follow(self.event_time.wait(now_ms))?;
                     dry_since = Some((self.clock)());
                     wait = Duration::from_millis(ms.clamp(1, 10));
                 }
-                Ok(Next::Ended) => return self.end_of_time(answered),
+                Next::Ended => return Ok(true),
             }
-        }
-    }
-
-    /// The input has ended: all windows fire.
-    fn end_of_time(mut self, answered: Answered) -> Exit {
-        match self.outputs.follow(self.event_time.end()) {
-            Ok(()) => self.finish(answered),
-            Err(exit) => exit,
         }
     }
 
@@ -175,11 +158,11 @@ impl SourceTask {
     }
 
     /// True: the source has looked through its input.
-    fn look_ahead(&mut self, now_ms: i64) -> std::result::Result<bool, Exit> {
+    fn look_ahead(&mut self, now_ms: i64) -> Run<bool> {
         self.event_time.look_ahead(self.source.as_mut(), now_ms).map_err(|e| self.fail(e))
     }
 
-    fn step(&mut self, now_ms: i64) -> std::result::Result<Next, Exit> {
+    fn step(&mut self, now_ms: i64) -> Run<Next> {
         let polled = self.source.poll(self.event_time.watermarks());
         for note in self.source.notes() {
             if self.outputs.metrics.note(&note) {
@@ -215,7 +198,7 @@ impl SourceTask {
 
     /// The rows of a batch with all columns of the table; None if the batch is empty. Undecodable rows go to the error
     /// table.
-    fn rows(&mut self, batch: &mut SourceBatch, now_ms: i64) -> std::result::Result<Option<RecordBatch>, Exit> {
+    fn rows(&mut self, batch: &mut SourceBatch, now_ms: i64) -> Run<Option<RecordBatch>> {
         let metrics = &self.outputs.metrics;
         metrics.add(Counter::Bytes, batch.bytes);
         metrics.add(Counter::RowsIn, batch.batch.num_rows() as u64);
@@ -259,14 +242,18 @@ impl SourceTask {
         metrics.set_waits_for(self.source.waits_for());
     }
 
-    fn finish(mut self, answered: Answered) -> Exit {
-        self.count();
-        let outputs = &mut self.outputs;
-        let ended = outputs.end();
-        let ended = ended.and_then(|()| tell_ended(&self.events, vec![self.subtask], |each| outputs.visit(each)));
-        if let Err(exit) = ended {
-            return exit;
+    /// Ends the outputs, and reports that to the agent. With `drain` all windows fire first.
+    fn end(&mut self, drain: bool) -> Run {
+        if drain {
+            self.outputs.follow(self.event_time.end())?;
         }
+        self.count();
+        self.outputs.end()?;
+        tell_ended(&self.events, vec![self.subtask], |each| self.outputs.visit(each))
+    }
+
+    /// Answers for checkpoints until the task is cancelled.
+    fn linger(self, answered: Answered) -> Exit {
         let SourceTask { subtask, name, mut source, mut outputs, event_time, gate, events, .. } = self;
         linger(&gate, answered, &mut |act| match act {
             Linger::Control(message) => {

@@ -11,7 +11,7 @@ use crate::exchange::{Compression, Encoder, Payload, decode};
 use arrow_array::{RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
 use arrow_select::take::take_record_batch;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use std::collections::BTreeMap;
 
 /// No position of a source begins with these bytes.
@@ -84,16 +84,12 @@ impl Parked {
 }
 
 fn number(rest: &mut &[u8]) -> Result<u64> {
-    let (number, behind) = rest.split_first_chunk::<8>().ok_or_else(broken)?;
-    *rest = behind;
-    Ok(u64::from_le_bytes(*number))
+    rest.try_get_u64_le().map_err(|_| broken())
 }
 
 fn part(rest: &mut &[u8]) -> Result<Bytes> {
     let length = usize::try_from(number(rest)?).map_err(|_| broken())?;
-    let (part, behind) = rest.split_at_checked(length).ok_or_else(broken)?;
-    *rest = behind;
-    Ok(Bytes::copy_from_slice(part))
+    rest.split_off(..length).map(Bytes::copy_from_slice).ok_or_else(broken)
 }
 
 fn broken() -> Error {
