@@ -64,7 +64,7 @@ pub(super) struct Started {
     pub metrics: Arc<OperatorMetrics>,
 }
 
-type Failed = (OperatorId, Error);
+pub(super) type Failed = (OperatorId, Error);
 
 /// Starts all tasks of the deployment that are placed here; none, if one of them cannot start.
 pub(super) async fn deploy(

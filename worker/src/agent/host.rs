@@ -181,39 +181,25 @@ impl<'a> Run<'a> {
         events: mpsc::Sender<AgentEvent>,
         ready: &'a mut (dyn FnMut() + Send),
     ) -> (Run<'a>, Coordinator) {
-        let Host {
-            home,
-            identity,
-            coordinator,
-            clock,
-            task_clock,
-            logs,
-            exchange,
-            secrets,
-            bridges,
-            resumable,
-            seen,
-            bugs,
-        } = host;
         let config = WorkerConfig {
-            memory_bytes: identity.memory_bytes,
-            slots: identity.slots,
-            work_dir: home.work.clone(),
-            site: identity.site.clone(),
-            labels: identity.labels.clone(),
-            secrets,
-            durable_dir: home.durable.clone(),
-            room: home.room.clone(),
-            resumable,
-            bugs,
+            memory_bytes: host.identity.memory_bytes,
+            slots: host.identity.slots,
+            work_dir: host.home.work.clone(),
+            site: host.identity.site.clone(),
+            labels: host.identity.labels.clone(),
+            secrets: host.secrets,
+            durable_dir: host.home.durable.clone(),
+            room: host.home.room.clone(),
+            resumable: host.resumable,
+            bugs: host.bugs,
         };
         let run = Run {
-            home: Arc::new(home),
-            means: Means { config, clock: task_clock, exchange, bridges },
-            session: Session::new(identity),
-            used: (resources::usage().cpu_seconds, clock.steady_ms()),
-            clock,
-            logs,
+            home: Arc::new(host.home),
+            means: Means { config, clock: host.task_clock, exchange: host.exchange, bridges: host.bridges },
+            session: Session::new(host.identity),
+            used: (resources::usage().cpu_seconds, host.clock.steady_ms()),
+            clock: host.clock,
+            logs: host.logs,
             agents: BTreeMap::new(),
             started: 0,
             events,
@@ -222,10 +208,10 @@ impl<'a> Run<'a> {
             heartbeat: Duration::from_secs(1),
             heartbeat_at: None,
             troubles: BTreeSet::new(),
-            seen,
+            seen: host.seen,
             ready: Some(ready),
         };
-        (run, coordinator)
+        (run, host.coordinator)
     }
 
     /// Steps the session and executes what it says, in order.

@@ -7,7 +7,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::deploy::{Deployment, Started, deploy};
+use super::deploy::{Deployment, Failed, Started, deploy};
 use crate::config::WorkerConfig;
 use crate::connector::Bridges;
 use crate::error::{Code, Error, Result};
@@ -83,8 +83,6 @@ struct Deployed {
     started: Vec<Started>,
     metered: Vec<Metered>,
 }
-
-type Failed = (OperatorId, Error);
 
 impl Agent {
     /// Starts the agent of one deployment on the current tokio runtime.
@@ -178,7 +176,7 @@ impl Agent {
             Stage::Starting(starting) => starting.abort(),
             Stage::Deployed { job, uploads } => {
                 uploads.iter().for_each(|(_, upload)| upload.abort());
-                cancel(&job.started);
+                job.started.iter().for_each(|started| started.control.cancel());
                 self.stage = Stage::Deployed { job, uploads: Vec::new() };
             }
             Stage::Idle | Stage::Gone => {}
@@ -196,10 +194,12 @@ impl Agent {
     fn deploy(&mut self, command: Deploy) {
         // Said twice, it means the same deployment.
         let Some(tasks) = self.tasks.take() else { return };
-        let (id, means, last) = (self.id.clone(), self.means.clone(), self.last.clone());
+        let (id, last) = (self.id.clone(), self.last.clone());
+        let Means { config, clock, exchange, bridges } = self.means.clone();
         self.stage = Stage::Starting(tokio::spawn(async move {
             let root = open(&command, &id).await.map_err(|error| (OperatorId(0), error))?;
-            let (started, metered) = deploy(deployment(id, means, root.clone(), tasks, last), command).await?;
+            let with = Deployment { id, config, clock, root: root.clone(), exchange, bridges, events: tasks, last };
+            let (started, metered) = deploy(with, command).await?;
             Ok(Deployed { root, started, metered })
         }));
     }
@@ -277,18 +277,6 @@ impl Agent {
     }
 }
 
-/// All that a deployment is given, in one place.
-fn deployment(
-    id: DeploymentId,
-    means: Means,
-    root: Root,
-    events: mpsc::Sender<TaskEvent>,
-    last: Arc<AtomicBool>,
-) -> Deployment {
-    let Means { config, clock, exchange, bridges } = means;
-    Deployment { id, config, clock, root, exchange, bridges, events, last }
-}
-
 /// The place of a job's checkpoints, as the coordinator named it.
 async fn open(command: &Deploy, id: &DeploymentId) -> Result<Root> {
     let (plan, state, job) = (command.plan.clone(), command.state.clone(), id.job.0.clone());
@@ -309,10 +297,6 @@ async fn starting(stage: &mut Stage) -> std::result::Result<Deployed, Failed> {
         },
         _ => std::future::pending().await,
     }
-}
-
-fn cancel(started: &[Started]) {
-    started.iter().for_each(|started| started.control.cancel());
 }
 
 /// A task whose agent has no use for it, or has lost it, must not run on.

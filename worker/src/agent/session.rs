@@ -326,7 +326,7 @@ impl Session {
             return out.push(Action::Warn { job: Some(id.job), message });
         }
         for old in older {
-            self.cancel(&old, now_ms, out);
+            self.cancel_by(Command::Cancel, &old, now_ms, out);
         }
         self.deployments.insert(id.clone(), Deployment::queued(deploy));
         self.start_if_free(&id.job, now_ms, out);
@@ -350,10 +350,6 @@ impl Session {
                 out.push(Action::StartAgent { deployment: id.clone(), deploy });
             }
         }
-    }
-
-    fn cancel(&mut self, id: &DeploymentId, now_ms: u64, out: &mut Vec<Action>) {
-        self.cancel_by(Command::Cancel, id, now_ms, out);
     }
 
     fn cancel_by(&mut self, command: Command, id: &DeploymentId, now_ms: u64, out: &mut Vec<Action>) {

@@ -7,7 +7,7 @@ use super::deploy::Deployment;
 use crate::config::CHANNEL_CREDIT_BYTES;
 use crate::error::{Code, Context, Error, Result};
 use crate::exchange::{
-    self, Channel, Compression, Dial, Encoder, Exchange, Gate, Inbound, Incoming, Outlet, Registration, Sender, gate,
+    self, Channel, Compression, Dial, Encoder, Gate, Inbound, Incoming, Outlet, Registration, Sender, gate,
 };
 use crate::task::Control;
 use ef_proto::ids::{OperatorId, SubtaskId, WorkerId};
@@ -24,7 +24,6 @@ type TaskGate = (Gate<Control>, Vec<usize>);
 pub(super) struct Wiring {
     pub tasks: Tasks,
     placement: Placement,
-    exchange: Option<Arc<Exchange>>,
     /// Of the tasks that run here, until their task takes them.
     gates: BTreeMap<SubtaskId, TaskGate>,
     /// The way into each of those gates, also after its task has taken it.
@@ -54,13 +53,7 @@ impl Handle {
 impl Wiring {
     /// With the registration of the gates, if other workers may send to them.
     pub fn new(with: &Deployment, plan: &Plan, placement: Placement) -> Result<(Wiring, Option<Registration>)> {
-        let mut wiring = Wiring {
-            tasks: plan.tasks(),
-            placement,
-            exchange: with.exchange.clone(),
-            gates: BTreeMap::new(),
-            senders: HashMap::new(),
-        };
+        let mut wiring = Wiring { tasks: plan.tasks(), placement, gates: BTreeMap::new(), senders: HashMap::new() };
         let mut inbound = HashMap::new();
         let roots: Vec<SubtaskId> = wiring.tasks.tasks.iter().flat_map(plan::Task::subtasks).collect();
         for root in roots.into_iter().filter(|root| wiring.placement.is_here(*root)) {
@@ -156,7 +149,7 @@ impl Wiring {
                 channels.push(Channel::Local(self.senders[&task].on_channel(channel)));
                 continue;
             }
-            let Some(exchange) = &self.exchange else {
+            let Some(exchange) = &with.exchange else {
                 return Err(Error::new(
                     Code::Internal,
                     format!("task {task} is placed on worker {worker}, but there is no way to other workers here"),

@@ -46,6 +46,7 @@ pub struct Outlet {
 /// Reports a broken channel to a task that has sent its last frame.
 pub type OnBreak = Box<dyn Fn(Error) + Send + Sync>;
 
+#[derive(Default)]
 struct State {
     phase: Phase,
     frames: VecDeque<wire::Frame>,
@@ -59,8 +60,9 @@ struct State {
     waker: Option<Waker>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 enum Phase {
+    #[default]
     Open,
     /// The last frame was `End`.
     Ended,
@@ -129,15 +131,7 @@ impl Drop for Remote {
 impl Outlet {
     pub(super) fn new(credit_bytes: usize) -> Arc<Outlet> {
         Arc::new(Outlet {
-            state: Mutex::new(State {
-                phase: Phase::Open,
-                frames: VecDeque::new(),
-                sent: 0,
-                taken: 0,
-                accepted: false,
-                sender_waits: false,
-                waker: None,
-            }),
+            state: Mutex::default(),
             writable: Condvar::new(),
             cancelled: Notify::new(),
             credit_bytes: credit_bytes as u64,

@@ -290,27 +290,20 @@ impl Bound {
 }
 
 /// Collects the rows of one declared output over the batches of a call.
-pub enum Column {
-    Float32(Vec<f32>),
-    Float64(Vec<f64>),
-    Int32(Vec<i32>),
-    Int64(Vec<i64>),
-    Boolean(Vec<bool>),
-    Text(Vec<String>),
-}
+pub struct Column(Values);
 
 impl Column {
     pub fn new(ty: &DataType) -> Result<Column> {
         let item = if let DataType::Array(item) = ty { item } else { ty };
-        Ok(match item {
-            DataType::Float32 => Column::Float32(vec![]),
-            DataType::Float64 => Column::Float64(vec![]),
-            DataType::Int32 => Column::Int32(vec![]),
-            DataType::Int64 => Column::Int64(vec![]),
-            DataType::Boolean => Column::Boolean(vec![]),
-            DataType::String => Column::Text(vec![]),
+        Ok(Column(match item {
+            DataType::Float32 => Values::Float32(vec![]),
+            DataType::Float64 => Values::Float64(vec![]),
+            DataType::Int32 => Values::Int32(vec![]),
+            DataType::Int64 => Values::Int64(vec![]),
+            DataType::Boolean => Values::Boolean(vec![]),
+            DataType::String => Values::Text(vec![]),
             other => return Err(Error::invalid(format!("a model's output cannot be {other}"))),
-        })
+        }))
     }
 
     /// Appends the first `rows` rows of the tensor; returns the values per row. None: the tensor is of another type.
@@ -322,13 +315,13 @@ impl Column {
             }
         }
         let width = tensor.width();
-        match (self, &tensor.values) {
-            (Column::Boolean(out), Values::Boolean(values)) => take(values, width, bound, rows, out),
-            (Column::Text(out), Values::Text(values)) => take(values, width, bound, rows, out),
-            (Column::Float32(out), values) => take(&values.float32()?, width, bound, rows, out),
-            (Column::Float64(out), values) => take(&values.float64()?, width, bound, rows, out),
-            (Column::Int32(out), values) => take(&values.int32()?, width, bound, rows, out),
-            (Column::Int64(out), values) => take(&values.int64()?, width, bound, rows, out),
+        match (&mut self.0, &tensor.values) {
+            (Values::Boolean(out), Values::Boolean(values)) => take(values, width, bound, rows, out),
+            (Values::Text(out), Values::Text(values)) => take(values, width, bound, rows, out),
+            (Values::Float32(out), values) => take(&values.float32()?, width, bound, rows, out),
+            (Values::Float64(out), values) => take(&values.float64()?, width, bound, rows, out),
+            (Values::Int32(out), values) => take(&values.int32()?, width, bound, rows, out),
+            (Values::Int64(out), values) => take(&values.int64()?, width, bound, rows, out),
             _ => return None,
         }
         Some(if bound.column.is_some() { 1 } else { width })
@@ -359,13 +352,13 @@ impl Column {
                 Arc::new(PrimitiveArray::<T>::new(values.into(), valid))
             }
         }
-        match self {
-            Column::Float32(values) => of::<Float32Type>(values, array, width, valid),
-            Column::Float64(values) => of::<Float64Type>(values, array, width, valid),
-            Column::Int32(values) => of::<Int32Type>(values, array, width, valid),
-            Column::Int64(values) => of::<Int64Type>(values, array, width, valid),
-            Column::Boolean(values) => Arc::new(BooleanArray::new(values.into(), valid)),
-            Column::Text(values) => {
+        match self.0 {
+            Values::Float32(values) => of::<Float32Type>(values, array, width, valid),
+            Values::Float64(values) => of::<Float64Type>(values, array, width, valid),
+            Values::Int32(values) => of::<Int32Type>(values, array, width, valid),
+            Values::Int64(values) => of::<Int64Type>(values, array, width, valid),
+            Values::Boolean(values) => Arc::new(BooleanArray::new(values.into(), valid)),
+            Values::Text(values) => {
                 let is_valid = |row: usize| valid.as_ref().is_none_or(|valid| valid.is_valid(row));
                 let texts = values.iter().enumerate().map(|(row, text)| is_valid(row).then_some(text.as_str()));
                 Arc::new(StringArray::from_iter(texts))

@@ -106,16 +106,16 @@ impl Deployment {
     pub fn cancel(&mut self, now_ms: u64) {
         self.cancelled = true;
         self.said = Said::default();
+        self.leave(now_ms);
+    }
+
+    fn leave(&mut self, now_ms: u64) {
         match self.stage {
-            Stage::Starting | Stage::Running => self.leave(now_ms),
+            Stage::Starting | Stage::Running => self.stage = Stage::Leaving { until_ms: now_ms + LEAVE_MS },
             // One that failed is on its way already; one that never started has nothing to leave.
             Stage::Leaving { .. } | Stage::Gone => {}
             Stage::Queued(_) => self.stage = Stage::Gone,
         }
-    }
-
-    fn leave(&mut self, now_ms: u64) {
-        self.stage = Stage::Leaving { until_ms: now_ms + LEAVE_MS };
     }
 
     /// What of a command reaches the tasks now.
@@ -194,11 +194,7 @@ impl Deployment {
                 Some(Item::Ended(id.clone(), subtask))
             }
             Event::Failed { operator, error } => {
-                match self.stage {
-                    Stage::Starting | Stage::Running => self.leave(now_ms),
-                    Stage::Queued(_) => self.stage = Stage::Gone,
-                    Stage::Leaving { .. } | Stage::Gone => {}
-                }
+                self.leave(now_ms);
                 // The first is the cause.
                 self.said.failed.get_or_insert((operator, error));
                 Some(Item::Failed(id.clone()))
