@@ -62,14 +62,14 @@ fn plain<T: ArrowPrimitiveType>(
     ty: DataType,
     f: impl Fn(T::Native, T::Native) -> T::Native + Send + Sync + 'static,
 ) -> Kernel {
-    Box::new(move |args, rows| Ok(zip::<T, T, T>(&args[0], &args[1], &ty, rows, &f)))
+    Box::new(move |args, rows| Ok(zip::<T>(&args[0], &args[1], &ty, rows, &f)))
 }
 
 fn checked<T: ArrowPrimitiveType>(
     ty: DataType,
     f: impl Fn(T::Native, T::Native) -> Result<T::Native, String> + Send + Sync + 'static,
 ) -> Kernel {
-    Box::new(move |args, rows| try_zip::<T, T, T>(&args[0], &args[1], &ty, rows, &f))
+    Box::new(move |args, rows| try_zip::<T>(&args[0], &args[1], &ty, rows, &f))
 }
 
 /// The kernel of `left op right`; None where these types have no such operator.

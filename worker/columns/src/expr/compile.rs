@@ -1,7 +1,7 @@
 //! From a typed tree to a tree of kernels: checks types, folds constants, picks the kernel of every node.
 
 use super::node::{Branch, Node, Rows};
-use super::value::{Kernel, Value, constant, nulls};
+use super::value::{Kernel, Value, constant, masked, nulls};
 use super::{arithmetic, cast, compare, functions, like, logic};
 use crate::error::{Error, Result};
 use arrow_array::{Array, StructArray};
@@ -62,12 +62,9 @@ fn node(expr: &Expr) -> Result<Node> {
         ExprKind::Call { function, args } => functions::compile(function, args, &expr.ty, &mut node)
             .map(|found| match found {
                 functions::Compiled::Node(node) => node,
+                functions::Compiled::Kernel { kernel, args, pure: true } => apply(expr, kernel, args),
                 functions::Compiled::Kernel { kernel, args, pure } => {
-                    if pure {
-                        apply(expr, kernel, args)
-                    } else {
-                        Node::Apply { kernel, args, text: expr.to_string(), pure }
-                    }
+                    Node::Apply { kernel, args, text: expr.to_string(), pure }
                 }
             })
             .map_err(|e| if e.message.starts_with(function.as_str()) { wrong(e.message) } else { e }),
@@ -213,13 +210,6 @@ fn field(row: &DataType, index: usize, ty: &DataType) -> Option<Kernel> {
         let Some(row) = args[0].array().as_any().downcast_ref::<StructArray>() else {
             return Err("a ROW is expected".into());
         };
-        let column = row.column(index);
-        match row.nulls() {
-            None => Ok(column.clone()),
-            Some(nulls) => {
-                let missing = arrow_array::BooleanArray::new(!nulls.inner(), None);
-                arrow_select::nullif::nullif(column, &missing).map_err(|e| e.to_string())
-            }
-        }
+        masked(row.column(index), row.nulls())
     }))
 }

@@ -229,7 +229,7 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
     };
     let ty = ty.clone();
     Some(Box::new(move |args, rows| {
-        let array = try_zip::<Decimal128Type, Decimal128Type, Decimal128Type>(&args[0], &args[1], &ty, rows, f)?;
+        let array = try_zip::<Decimal128Type>(&args[0], &args[1], &ty, rows, f)?;
         null_if_too_large(array)
     }))
 }

@@ -1,7 +1,7 @@
 //! Times and intervals: timestamp, date or time ± interval, the difference of two of them, intervals among
 //! themselves. Months are added first and keep to the end of a month, then days, then the rest.
 
-use super::value::{Kernel, Longs, build, from_longs, of_ticks, ticks, try_map};
+use super::value::{Kernel, build, from_longs, longs, of_ticks, ticks, try_map};
 use crate::time::civil::{self, MILLIS_PER_DAY};
 use arrow_array::types::{Int64Type, IntervalMonthDayNanoType};
 use arrow_array::{Array, IntervalMonthDayNanoArray};
@@ -85,10 +85,6 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
         (by, BinaryOp::Mul, DataType::Interval) if integer(by) => scaled(1, left.clone()),
         _ => None,
     }
-}
-
-fn longs<'a>(value: &'a super::value::Value, ty: &DataType) -> Result<Longs<'a>, String> {
-    Longs::of(value, ty).ok_or_else(|| format!("{ty} is not carried by an integer"))
 }
 
 fn scaled(interval_at: usize, number: DataType) -> Option<Kernel> {

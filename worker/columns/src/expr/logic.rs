@@ -2,7 +2,7 @@
 //! all is `node`'s business.
 
 use super::compare;
-use super::value::{Cells, Kernel, Longs, Value};
+use super::value::{Cells, Kernel, Longs, Value, longs};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BooleanArray, StringArray};
 use arrow_buffer::{BooleanBuffer, NullBuffer};
@@ -122,10 +122,6 @@ pub(crate) fn in_list(
         }
         Ok(Arc::new(found))
     }))
-}
-
-fn longs<'a>(value: &'a Value, ty: &DataType) -> Result<Longs<'a>, String> {
-    Longs::of(value, ty).ok_or_else(|| format!("{ty} is not carried by an integer"))
 }
 
 /// The non-NULL items as a set, and whether there was a NULL; None for types without one.

@@ -1,7 +1,7 @@
 //! What a node of a compiled expression yields: a column, or one value that stands for every row. Also the few ways
 //! in which all kernels read and make columns. Constants are never repeated per row unless a caller needs a column.
 
-use arrow_array::builder::{BinaryBuilder, StringBuilder};
+use arrow_array::builder::StringBuilder;
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
 use arrow_array::*;
@@ -88,23 +88,18 @@ pub(crate) fn typed<T: ArrowPrimitiveType>(array: PrimitiveArray<T>, ty: &DataTy
 }
 
 /// `f` of every pair; it must not fail on the leftovers under NULLs.
-pub(crate) fn zip<A, B, O>(
+pub(crate) fn zip<T: ArrowPrimitiveType>(
     left: &Value,
     right: &Value,
     ty: &DataType,
     rows: usize,
-    f: impl Fn(A::Native, B::Native) -> O::Native,
-) -> ArrayRef
-where
-    A: ArrowPrimitiveType,
-    B: ArrowPrimitiveType,
-    O: ArrowPrimitiveType,
-{
-    let (l, r) = (left.primitive::<A>(), right.primitive::<B>());
+    f: impl Fn(T::Native, T::Native) -> T::Native,
+) -> ArrayRef {
+    let (l, r) = (left.primitive::<T>(), right.primitive::<T>());
     if left.is_null_constant() || right.is_null_constant() {
         return nulls(ty, rows);
     }
-    let array: PrimitiveArray<O> = match (left.is_constant(), right.is_constant()) {
+    let array: PrimitiveArray<T> = match (left.is_constant(), right.is_constant()) {
         (false, true) => {
             let r = r.value(0);
             l.unary(|l| f(l, r))
@@ -114,7 +109,7 @@ where
             r.unary(|r| f(l, r))
         }
         _ => {
-            let values: Vec<O::Native> = l.values().iter().zip(r.values()).map(|(l, r)| f(*l, *r)).collect();
+            let values: Vec<T::Native> = l.values().iter().zip(r.values()).map(|(l, r)| f(*l, *r)).collect();
             PrimitiveArray::new(values.into(), NullBuffer::union(l.nulls(), r.nulls()))
         }
     };
@@ -122,23 +117,18 @@ where
 }
 
 /// `f` of every pair of non-NULLs; the first error ends it.
-pub(crate) fn try_zip<A, B, O>(
+pub(crate) fn try_zip<T: ArrowPrimitiveType>(
     left: &Value,
     right: &Value,
     ty: &DataType,
     rows: usize,
-    f: impl Fn(A::Native, B::Native) -> Result<O::Native, String>,
-) -> Result<ArrayRef, String>
-where
-    A: ArrowPrimitiveType,
-    B: ArrowPrimitiveType,
-    O: ArrowPrimitiveType,
-{
-    let (l, r) = (left.primitive::<A>(), right.primitive::<B>());
+    f: impl Fn(T::Native, T::Native) -> Result<T::Native, String>,
+) -> Result<ArrayRef, String> {
+    let (l, r) = (left.primitive::<T>(), right.primitive::<T>());
     if left.is_null_constant() || right.is_null_constant() {
         return Ok(nulls(ty, rows));
     }
-    let array: PrimitiveArray<O> = match (left.is_constant(), right.is_constant()) {
+    let array: PrimitiveArray<T> = match (left.is_constant(), right.is_constant()) {
         (false, true) => {
             let r = r.value(0);
             l.try_unary(|l| f(l, r))?
@@ -149,7 +139,7 @@ where
         }
         _ => {
             let validity = NullBuffer::union(l.nulls(), r.nulls());
-            let mut out = vec![O::Native::default(); rows];
+            let mut out = vec![T::Native::default(); rows];
             let (l, r) = (l.values(), r.values());
             for (row, slot) in out.iter_mut().enumerate() {
                 if validity.as_ref().is_none_or(|v| v.is_valid(row)) {
@@ -202,6 +192,42 @@ pub(crate) fn build_texts(
         }
     }
     Ok(Arc::new(builder.finish()))
+}
+
+/// The kernel of a function from a text to a text; `write` is as for [`build_texts`], and NULL stays NULL.
+pub(crate) fn map_texts(write: impl Fn(&str, &mut Vec<u8>) -> Result<bool, String> + Send + Sync + 'static) -> Kernel {
+    Box::new(move |args, rows| {
+        let texts = args[0].texts();
+        build_texts(rows, |row, out| texts.get(row).map_or(Ok(false), |text| write(text, out)))
+    })
+}
+
+/// The kernel of a function from an integer of type `ty` to a text or NULL.
+pub(crate) fn integer_texts(ty: DataType, text: fn(i64) -> Option<String>) -> Kernel {
+    Box::new(move |args, rows| {
+        let values = Longs::of(&args[0], &ty).ok_or("an integer is expected")?;
+        build_texts(rows, |row, out| Ok(write_some(values.get(row).and_then(text), out)))
+    })
+}
+
+/// Appends the text; false if there is none.
+pub(crate) fn write_some(text: Option<impl AsRef<[u8]>>, out: &mut Vec<u8>) -> bool {
+    text.map(|text| out.extend_from_slice(text.as_ref())).is_some()
+}
+
+/// Appends the items as `write` writes them, with `separator` between them.
+pub(crate) fn write_joined<T>(
+    out: &mut Vec<u8>,
+    separator: &str,
+    items: impl IntoIterator<Item = T>,
+    mut write: impl FnMut(T, &mut Vec<u8>),
+) {
+    for (at, item) in items.into_iter().enumerate() {
+        if at > 0 {
+            out.extend_from_slice(separator.as_bytes());
+        }
+        write(item, out);
+    }
 }
 
 /// A value per row of a primitive type.
@@ -258,6 +284,11 @@ impl<'a> Longs<'a> {
             LongValues::I64(values) => values[row],
         })
     }
+}
+
+/// As [`Longs::of`], for a type that has to be carried by an integer.
+pub(crate) fn longs<'a>(value: &'a Value, ty: &DataType) -> Result<Longs<'a>, String> {
+    Longs::of(value, ty).ok_or_else(|| format!("{ty} is not carried by an integer"))
 }
 
 pub(crate) fn i32s<'a>(array: &'a ArrayRef, ty: &DataType) -> &'a [i32] {
@@ -351,11 +382,7 @@ pub(crate) fn constant(value: &Scalar, ty: &DataType) -> Result<ArrayRef, String
         (Scalar::Float(v), DataType::Float32) => Arc::new(Float32Array::from(vec![*v as f32])),
         (Scalar::Decimal(v), DataType::Decimal { .. }) => typed(Decimal128Array::from(vec![*v]), ty),
         (Scalar::String(v), DataType::String) => Arc::new(StringArray::from(vec![v.as_str()])),
-        (Scalar::Bytes(v), DataType::Bytes) => {
-            let mut builder = BinaryBuilder::new();
-            builder.append_value(v);
-            Arc::new(builder.finish())
-        }
+        (Scalar::Bytes(v), DataType::Bytes) => Arc::new(BinaryArray::from(vec![v.as_slice()])),
         (Scalar::Interval { months, days, nanos }, DataType::Interval) => {
             Arc::new(IntervalMonthDayNanoArray::from(vec![IntervalMonthDayNano::new(*months, *days, *nanos)]))
         }
@@ -393,4 +420,10 @@ pub(crate) fn row_of(
         return Ok(Arc::new(StructArray::new_empty_fields(rows, nulls)));
     }
     StructArray::try_new(fields, columns, nulls).map(|a| Arc::new(a) as ArrayRef).map_err(|e| e.to_string())
+}
+
+/// The fields of a ROW as the rows show them: what lies under a NULL row must not fail a cast.
+pub(crate) fn masked(column: &ArrayRef, rows: Option<&NullBuffer>) -> Result<ArrayRef, String> {
+    let Some(rows) = rows else { return Ok(column.clone()) };
+    arrow_select::nullif::nullif(column, &BooleanArray::new(!rows.inner(), None)).map_err(|e| e.to_string())
 }

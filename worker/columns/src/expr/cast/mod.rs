@@ -5,11 +5,9 @@ mod number;
 pub(crate) mod text;
 mod time;
 
-use super::value::{Kernel, Value, nulls, row_of, try_map};
+use super::value::{Kernel, Value, masked, nulls, row_of, try_map};
 use arrow_array::cast::AsArray;
-use arrow_array::{
-    Array, ArrayRef, ArrowPrimitiveType, BooleanArray, ListArray, MapArray, PrimitiveArray, StructArray, UInt32Array,
-};
+use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, ListArray, MapArray, PrimitiveArray, StructArray, UInt32Array};
 use arrow_buffer::NullBuffer;
 use ef_proto::schema::DataType;
 use std::sync::Arc;
@@ -136,12 +134,6 @@ pub(crate) fn kernel(from: &DataType, to: &DataType, safe: bool) -> Result<Kerne
         }
         _ => time::kernel(from, to, safe).ok_or_else(none)?,
     })
-}
-
-/// The fields of a ROW as the rows show them: what lies under a NULL row must not fail a cast.
-fn masked(column: &ArrayRef, rows: Option<&NullBuffer>) -> Result<ArrayRef, String> {
-    let Some(rows) = rows else { return Ok(column.clone()) };
-    arrow_select::nullif::nullif(column, &BooleanArray::new(!rows.inner(), None)).map_err(|e| e.to_string())
 }
 
 fn shown_map(map: &MapArray) -> Result<MapArray, String> {

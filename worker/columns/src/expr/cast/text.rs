@@ -4,12 +4,12 @@
 use super::misfit;
 use super::time::whole_second;
 use crate::expr::decimal;
-use crate::expr::value::{Kernel, build, build_texts, from_longs, i32s, i64s};
+use crate::expr::value::{Kernel, build, build_texts, from_longs, i32s, i64s, write_joined};
 use crate::time::civil::{self, Fraction, MILLIS_PER_DAY};
 use arrow_array::builder::BinaryBuilder;
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
-use arrow_array::{Array, ArrayRef};
+use arrow_array::{Array, ArrayRef, ArrowPrimitiveType};
 use arrow_buffer::IntervalMonthDayNano;
 use ef_proto::schema::{DataType, Unit};
 use std::sync::Arc;
@@ -103,32 +103,26 @@ pub(crate) fn writer(ty: &DataType) -> Option<Write> {
         T::Row(fields) if fields.iter().all(|f| writer(&f.ty).is_some()) => |a, row, ty, out| {
             let DataType::Row(fields) = ty else { return };
             out.push(b'(');
-            for (i, (field, column)) in fields.iter().zip(a.as_struct().columns()).enumerate() {
-                separate(out, i);
-                nested(column, row, &field.ty, out);
-            }
+            let columns = fields.iter().zip(a.as_struct().columns());
+            write_joined(out, ", ", columns, |(field, column), out| nested(column, row, &field.ty, out));
             out.push(b')');
         },
         T::Array(item) if writer(item).is_some() => |a, row, ty, out| {
             let DataType::Array(item) = ty else { return };
             let items = a.as_list::<i32>().value(row);
             out.push(b'[');
-            for i in 0..items.len() {
-                separate(out, i);
-                nested(&items, i, item, out);
-            }
+            write_joined(out, ", ", 0..items.len(), |i, out| nested(&items, i, item, out));
             out.push(b']');
         },
         T::Map(key, value) if writer(key).is_some() && writer(value).is_some() => |a, row, ty, out| {
             let DataType::Map(key, value) = ty else { return };
             let entries = a.as_map().value(row);
             out.push(b'{');
-            for i in 0..entries.len() {
-                separate(out, i);
+            write_joined(out, ", ", 0..entries.len(), |i, out| {
                 nested(entries.column(0), i, key, out);
                 out.push(b'=');
                 nested(entries.column(1), i, value, out);
-            }
+            });
             out.push(b'}');
         },
         _ => return None,
@@ -148,12 +142,6 @@ fn write_interval(out: &mut Vec<u8>, interval: IntervalMonthDayNano) {
         format!("{sign}{days} {hours:02}:{minutes:02}:{:02}.{:03}", millis / 1000 % 60, millis % 1000)
     };
     out.extend_from_slice(text.as_bytes());
-}
-
-fn separate(out: &mut Vec<u8>, i: usize) {
-    if i > 0 {
-        out.extend_from_slice(b", ");
-    }
 }
 
 fn nested(array: &ArrayRef, row: usize, ty: &DataType, out: &mut Vec<u8>) {
@@ -256,34 +244,11 @@ pub(super) fn parse(to: &DataType, safe: bool) -> Option<Kernel> {
             let unit = *unit;
             Box::new(move |t| civil::parse_timestamp(t.as_bytes(), unit))
         }
-        T::Float64 => {
-            return Some(Box::new(move |args, rows| {
-                let texts = args[0].texts();
-                build::<Float64Type>(rows, &to, |row| {
-                    let Some(text) = texts.get(row) else { return Ok(None) };
-                    misfit(parse_float(text.trim()), safe, || format!("'{text}'"), &to)
-                })
-            }));
-        }
-        T::Float32 => {
-            return Some(Box::new(move |args, rows| {
-                let texts = args[0].texts();
-                build::<Float32Type>(rows, &to, |row| {
-                    let Some(text) = texts.get(row) else { return Ok(None) };
-                    misfit(parse_float(text.trim()), safe, || format!("'{text}'"), &to)
-                })
-            }));
-        }
+        T::Float64 => return Some(numbers::<Float64Type>(to, safe, parse_float)),
+        T::Float32 => return Some(numbers::<Float32Type>(to, safe, parse_float)),
         T::Decimal { precision, scale } => {
             let (precision, scale) = (*precision, *scale);
-            return Some(Box::new(move |args, rows| {
-                let texts = args[0].texts();
-                build::<Decimal128Type>(rows, &to, |row| {
-                    let Some(text) = texts.get(row) else { return Ok(None) };
-                    let value = decimal::parse(text.trim().as_bytes(), precision, scale);
-                    misfit(value, safe, || format!("'{text}'"), &to)
-                })
-            }));
+            return Some(numbers::<Decimal128Type>(to, safe, move |t| decimal::parse(t.as_bytes(), precision, scale)));
         }
         T::Boolean => {
             return Some(Box::new(move |args, rows| {
@@ -315,4 +280,19 @@ pub(super) fn parse(to: &DataType, safe: bool) -> Option<Kernel> {
             misfit(long(text.trim()), safe, || format!("'{text}'"), &to)
         })
     }))
+}
+
+/// The cast of texts to numbers of type `to`.
+fn numbers<N: ArrowPrimitiveType>(
+    to: DataType,
+    safe: bool,
+    parse: impl Fn(&str) -> Option<N::Native> + Send + Sync + 'static,
+) -> Kernel {
+    Box::new(move |args, rows| {
+        let texts = args[0].texts();
+        build::<N>(rows, &to, |row| {
+            let Some(text) = texts.get(row) else { return Ok(None) };
+            misfit(parse(text.trim()), safe, || format!("'{text}'"), &to)
+        })
+    })
 }

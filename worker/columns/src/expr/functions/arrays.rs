@@ -3,7 +3,7 @@
 //! Their results consist of items that are there already. So a function only says for each row which items of which arguments it
 //! wants, and these are copied column by column.
 
-use crate::expr::value::{Kernel, Longs, Value, build, build_texts};
+use crate::expr::value::{Kernel, Longs, Value, build, build_texts, write_joined};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int32Type;
 use arrow_array::{Array, ArrayRef, BooleanArray, ListArray, new_null_array};
@@ -323,12 +323,7 @@ fn join(args: &[Value], rows: usize) -> Result<ArrayRef, String> {
         };
         let places = list.value_offsets()[row] as usize..list.value_offsets()[row + 1] as usize;
         let shown = places.filter_map(|at| if texts.is_valid(at) { Some(texts.value(at)) } else { for_null });
-        for (at, text) in shown.enumerate() {
-            if at > 0 {
-                out.extend_from_slice(delimiter.as_bytes());
-            }
-            out.extend_from_slice(text.as_bytes());
-        }
+        write_joined(out, delimiter, shown, |text, out| out.extend_from_slice(text.as_bytes()));
         Ok(true)
     })
 }

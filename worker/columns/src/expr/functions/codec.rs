@@ -1,6 +1,6 @@
 //! Texts and bytes in other forms: base 64, hexadecimal digits, SHA-1, Java's charsets, IPv4 addresses.
 
-use crate::expr::value::{Kernel, Longs, Value, build, build_texts};
+use crate::expr::value::{Kernel, Value, build, build_texts, integer_texts, map_texts};
 use arrow_array::BinaryArray;
 use arrow_array::builder::BinaryBuilder;
 use arrow_array::types::Int64Type;
@@ -16,35 +16,28 @@ use std::sync::Arc;
 pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, String> {
     let ty = types[0].clone();
     Ok(match function {
-        Builtin::ToBase64 => texts(|text, out| {
+        Builtin::ToBase64 => map_texts(|text, out| {
             out.extend_from_slice(BASE64_STANDARD.encode(text).as_bytes());
-            Ok(())
+            Ok(true)
         }),
-        Builtin::FromBase64 => texts(|text, out| {
+        Builtin::FromBase64 => map_texts(|text, out| {
             let bytes = from_base64(text).ok_or_else(|| format!("'{text}' is not base 64"))?;
             out.extend_from_slice(String::from_utf8_lossy(&bytes).as_bytes());
-            Ok(())
+            Ok(true)
         }),
-        Builtin::Sha1 => texts(|text, out| {
+        Builtin::Sha1 => map_texts(|text, out| {
             for byte in sha1(text.as_bytes()) {
                 out.extend_from_slice(format!("{byte:02x}").as_bytes());
             }
-            Ok(())
+            Ok(true)
         }),
-        Builtin::Hex if ty == DataType::String => texts(|text, out| {
+        Builtin::Hex if ty == DataType::String => map_texts(|text, out| {
             for byte in text.bytes() {
                 out.extend_from_slice(format!("{byte:02X}").as_bytes());
             }
-            Ok(())
+            Ok(true)
         }),
-        Builtin::Hex => Box::new(move |args, rows| {
-            let values = Longs::of(&args[0], &ty).ok_or("an integer is expected")?;
-            build_texts(rows, |row, out| {
-                let Some(value) = values.get(row) else { return Ok(false) };
-                out.extend_from_slice(format!("{value:X}").as_bytes());
-                Ok(true)
-            })
-        }),
+        Builtin::Hex => integer_texts(ty, |value| Some(format!("{value:X}"))),
         Builtin::Unhex => Box::new(|args, rows| {
             let texts = args[0].texts();
             Ok(Arc::new((0..rows).map(|row| texts.get(row).and_then(unhex)).collect::<BinaryArray>()))
@@ -53,14 +46,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             let texts = args[0].texts();
             build::<Int64Type>(rows, &DataType::Int64, |row| Ok(texts.get(row).and_then(address)))
         }),
-        Builtin::InetNtoa => Box::new(move |args, rows| {
-            let values = Longs::of(&args[0], &ty).ok_or("an integer is expected")?;
-            build_texts(rows, |row, out| {
-                let address = values.get(row).and_then(|value| u32::try_from(value).ok()).map(Ipv4Addr::from);
-                address.iter().for_each(|address| out.extend_from_slice(address.to_string().as_bytes()));
-                Ok(address.is_some())
-            })
-        }),
+        Builtin::InetNtoa => integer_texts(ty, |value| Some(Ipv4Addr::from(u32::try_from(value).ok()?).to_string())),
         Builtin::Encode => Box::new(|args, rows| {
             let (texts, charsets) = (args[0].texts(), args[1].texts());
             let mut builder = BinaryBuilder::new();
@@ -100,17 +86,6 @@ fn address(text: &str) -> Option<i64> {
     let numbers: Vec<i64> = numbers.collect::<Option<_>>()?;
     let (last, first) = numbers.split_last().filter(|_| numbers.len() == parts.len() && parts.len() <= 4)?;
     Some(first.iter().zip([24, 16, 8]).map(|(number, by)| number << by).sum::<i64>() | last)
-}
-
-/// A function of one text.
-fn texts(f: impl Fn(&str, &mut Vec<u8>) -> Result<(), String> + Send + Sync + 'static) -> Kernel {
-    Box::new(move |args, rows| {
-        let texts = args[0].texts();
-        build_texts(rows, |row, out| match texts.get(row) {
-            Some(text) => f(text, out).map(|()| true),
-            None => Ok(false),
-        })
-    })
 }
 
 /// Java's decoder: padding may be left out, and bits that are left over say nothing.

@@ -4,7 +4,7 @@
 use crate::expr::arithmetic::map;
 use crate::expr::cast;
 use crate::expr::decimal::{self, POWERS};
-use crate::expr::value::{Kernel, Longs, Value, build, build_texts, from_longs};
+use crate::expr::value::{Kernel, Longs, Value, build, from_longs, integer_texts, zip};
 use arrow_array::Decimal128Array;
 use arrow_array::types::*;
 use ef_proto::function::Builtin;
@@ -27,13 +27,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
                     })
                 };
                 let (base, exponent) = (one(&base, &args[0])?, one(&exponent, &args[1])?);
-                Ok(crate::expr::value::zip::<Float64Type, Float64Type, Float64Type>(
-                    &base,
-                    &exponent,
-                    &DataType::Float64,
-                    rows,
-                    f64::powf,
-                ))
+                Ok(zip::<Float64Type>(&base, &exponent, &DataType::Float64, rows, f64::powf))
             }))
         }
         Builtin::Abs => Ok(match ty {
@@ -66,17 +60,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
             }
             other => return Err(format!("{other} is no number")),
         }),
-        Builtin::Bin => {
-            let ty = types[0].clone();
-            Ok(Box::new(move |args, rows| {
-                let values = Longs::of(&args[0], &ty).ok_or("an integer is expected")?;
-                build_texts(rows, |row, out| {
-                    let Some(value) = values.get(row) else { return Ok(false) };
-                    out.extend_from_slice(format!("{value:b}").as_bytes());
-                    Ok(true)
-                })
-            }))
-        }
+        Builtin::Bin => Ok(integer_texts(types[0].clone(), |value| Some(format!("{value:b}")))),
         Builtin::Floor => whole(&types[0], ty, f64::floor, |v, unit| v.div_euclid(unit) * unit),
         Builtin::Ceil => whole(&types[0], ty, f64::ceil, |v, unit| -((-v).div_euclid(unit) * unit)),
         Builtin::Round => rounded(types, ty, false),

@@ -33,6 +33,8 @@ use ef_proto::function::marks::{JSON_TEXT, VOLATILE};
 use ef_proto::function::module::of_reference;
 use ef_proto::function::{Builtin, Family};
 use ef_proto::schema::DataType;
+#[cfg(feature = "functions")]
+use library::compile as library_call;
 
 pub(crate) enum Compiled {
     Node(Node),
@@ -191,16 +193,6 @@ fn regex_kernel(builtin: Builtin, types: &[DataType], literals: &Literals) -> st
 #[cfg(not(feature = "functions"))]
 fn regex_kernel(_: Builtin, _: &[DataType], _: &Literals) -> std::result::Result<Kernel, String> {
     Err(Error::not_built("the library of regular expressions (cargo feature `functions`)").message)
-}
-
-#[cfg(feature = "functions")]
-fn library_call(
-    name: &str,
-    args: &[Expr],
-    ty: &DataType,
-    node: &mut dyn FnMut(&Expr) -> Result<Node>,
-) -> Result<Compiled> {
-    library::compile(name, args, ty, node)
 }
 
 #[cfg(not(feature = "functions"))]

@@ -1,16 +1,12 @@
 //! Functions that cut, pad, repeat and find pieces of texts. Positions count characters from 1. What a query can blow
 //! up without reading anything has a bound: a text is at most 16 MiB.
 
-use crate::expr::value::{Kernel, Longs, Value, build, build_texts};
+use crate::expr::value::{Kernel, Value, build, build_texts, longs, write_some};
 use arrow_array::types::Int32Type;
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 
 const BYTES_MAX: usize = 16 << 20;
-
-fn longs<'a>(value: &'a Value, ty: &DataType) -> Result<Longs<'a>, String> {
-    Longs::of(value, ty).ok_or_else(|| format!("{ty} is not carried by an integer"))
-}
 
 pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, String> {
     let types = types.to_vec();
@@ -123,9 +119,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             let texts: Vec<_> = args.iter().skip(1).map(Value::texts).collect();
             build_texts(rows, |row, out| {
                 let at = index.get(row).and_then(|i| usize::try_from(i).ok()?.checked_sub(1));
-                let text = at.and_then(|at| texts.get(at)?.get(row));
-                out.extend_from_slice(text.unwrap_or_default().as_bytes());
-                Ok(text.is_some())
+                Ok(write_some(at.and_then(|at| texts.get(at)?.get(row)), out))
             })
         }),
         other => return Err(format!("{} does not cut texts", other.name())),

@@ -2,7 +2,7 @@
 //! decimals and nested values look as CAST writes them.
 
 use crate::expr::cast::text::{Write, writer};
-use crate::expr::value::{Kernel, Longs, Value, build_texts};
+use crate::expr::value::{Kernel, Longs, Value, build_texts, write_some};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type};
 use arrow_array::{Array, ArrayRef};
@@ -43,9 +43,7 @@ pub(super) fn kernel(types: &[DataType]) -> Result<Kernel, String> {
             let Some(format) = formats.get(row) else { return Ok(false) };
             let values = columns.iter().zip(&types).zip(&writers);
             let values: Vec<Arg> = values.map(|((column, ty), write)| value(column, ty, *write, row)).collect();
-            let text = formatted(format, &values)?;
-            text.iter().for_each(|text| out.extend_from_slice(text.as_bytes()));
-            Ok(text.is_some())
+            Ok(write_some(formatted(format, &values)?, out))
         })
     }))
 }

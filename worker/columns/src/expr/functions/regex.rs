@@ -2,7 +2,7 @@
 //! the start; one from a column is compiled when it changes.
 
 use super::{Literals, Prepared};
-use crate::expr::value::{Cells, Kernel, Longs, Value, build, build_texts};
+use crate::expr::value::{Cells, Kernel, Longs, Value, build, build_texts, write_some};
 use arrow_array::builder::{ListBuilder, StringBuilder};
 use arrow_array::types::Int32Type;
 use arrow_array::{BooleanArray, StringArray};
@@ -96,16 +96,14 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &Literals)
             let mut searches = Searches::new(args, fixed.as_ref());
             build_texts(rows, |row, out| {
                 let Some((text, regex)) = searches.of(row)? else { return Ok(false) };
-                let found = tried(regex.find(text))?;
-                out.extend_from_slice(found.as_ref().map_or("", |found| found.as_str()).as_bytes());
-                Ok(found.is_some())
+                Ok(write_some(tried(regex.find(text))?.map(|found| found.as_str()), out))
             })
         }),
         Builtin::RegexpExtractAll => Box::new(move |args, rows| {
             // Without a number the first group is meant.
             let groups = group_of(args, group_type.as_ref(), 1)?;
             let mut searches = Searches::new(args, fixed.as_ref());
-            let mut out = ListBuilder::new(StringBuilder::new()).with_field(item_field());
+            let mut out = ListBuilder::new(StringBuilder::new());
             for row in 0..rows {
                 let group = groups(row).and_then(|group| usize::try_from(group).ok());
                 let (Some((text, regex)), Some(group)) = (searches.of(row)?, group) else {
@@ -132,18 +130,10 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &Literals)
                 let captures = tried(regex.captures(text))?;
                 let group = usize::try_from(group).ok();
                 let found = captures.as_ref().and_then(|captures| captures.get(group?));
-                out.extend_from_slice(found.map_or("", |found| found.as_str()).as_bytes());
-                Ok(found.is_some())
+                Ok(write_some(found.map(|found| found.as_str()), out))
             })
         }),
     })
-}
-
-fn item_field() -> arrow_schema::FieldRef {
-    match DataType::Array(Box::new(DataType::String)).to_arrow() {
-        arrow_schema::DataType::List(field) => field,
-        other => unreachable!("an array is a list in Arrow, not {other}"),
-    }
 }
 
 /// The number of the group that is wanted of each row.

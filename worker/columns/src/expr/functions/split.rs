@@ -4,9 +4,7 @@ use super::maps::of_entries;
 use super::regex::{regex, tried};
 use super::{Literals, Prepared};
 use crate::expr::value::Kernel;
-use arrow_array::ArrayRef;
 use arrow_array::builder::{ListBuilder, StringBuilder};
-use arrow_schema::Field;
 use ef_proto::schema::DataType;
 use fancy_regex::Regex;
 use std::collections::HashMap;
@@ -16,8 +14,7 @@ use std::sync::Arc;
 pub(super) fn split() -> Kernel {
     Box::new(|args, rows| {
         let (texts, delimiters) = (args[0].texts(), args[1].texts());
-        let mut out = ListBuilder::new(StringBuilder::new())
-            .with_field(Arc::new(Field::new_list_field(arrow_schema::DataType::Utf8, true)));
+        let mut out = ListBuilder::new(StringBuilder::new());
         for row in 0..rows {
             let Some((text, delimiter)) = texts.get(row).zip(delimiters.get(row)) else {
                 out.append_null();
@@ -107,8 +104,6 @@ pub(super) fn to_map(given: usize, literals: &Literals) -> Result<Kernel, String
             valid.push(true);
         }
         let ty = DataType::Map(Box::new(DataType::String), Box::new(DataType::String));
-        let columns: [ArrayRef; 2] = [Arc::new(keys.finish()), Arc::new(values.finish())];
-        let [keys, values] = columns;
-        of_entries(&ty, keys, values, lengths, valid)
+        of_entries(&ty, Arc::new(keys.finish()), Arc::new(values.finish()), lengths, valid)
     }))
 }

@@ -1,6 +1,6 @@
 //! Functions of texts that Flink has and DataFusion lacks or means otherwise. Positions count characters.
 
-use crate::expr::value::{Kernel, Longs, Value, build, build_texts};
+use crate::expr::value::{Kernel, Value, build, build_texts, longs, write_joined, write_some};
 use arrow_array::BooleanArray;
 use arrow_array::types::Int32Type;
 use ef_proto::function::Builtin;
@@ -21,10 +21,6 @@ pub(crate) fn concat_kernel() -> Kernel {
     })
 }
 
-fn longs<'a>(value: &'a Value, ty: &DataType) -> Result<Longs<'a>, String> {
-    Longs::of(value, ty).ok_or_else(|| format!("{ty} is not carried by an integer"))
-}
-
 pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, String> {
     let types = types.to_vec();
     Ok(match function {
@@ -33,12 +29,8 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             let texts: Vec<_> = args.iter().map(Value::texts).collect();
             build_texts(rows, |row, out| {
                 let Some(separator) = texts[0].get(row) else { return Ok(false) };
-                for (i, text) in texts[1..].iter().filter_map(|t| t.get(row)).enumerate() {
-                    if i > 0 {
-                        out.extend_from_slice(separator.as_bytes());
-                    }
-                    out.extend_from_slice(text.as_bytes());
-                }
+                let parts = texts[1..].iter().filter_map(|t| t.get(row));
+                write_joined(out, separator, parts, |text, out| out.extend_from_slice(text.as_bytes()));
                 Ok(true)
             })
         }),
@@ -77,8 +69,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
                     "" => text.split(char::is_whitespace).nth(index),
                     delimiter => text.split(delimiter).nth(index),
                 };
-                out.extend_from_slice(part.unwrap_or_default().as_bytes());
-                Ok(part.is_some())
+                Ok(write_some(part, out))
             })
         }),
         Builtin::Substring => Box::new(move |args, rows| {

@@ -4,7 +4,7 @@ use super::Literals;
 use crate::expr::cast::text::parse_date;
 use crate::expr::decimal;
 use crate::expr::pattern::Pattern;
-use crate::expr::value::{Kernel, Longs, Value, build, build_texts, from_longs};
+use crate::expr::value::{Kernel, Value, build, build_texts, from_longs, longs};
 use crate::time::civil::{self, Fraction, MILLIS_PER_DAY};
 use arrow_array::types::*;
 use arrow_array::{Decimal128Array, Float32Array, Float64Array, IntervalMonthDayNanoArray};
@@ -87,10 +87,6 @@ fn moment(value: i64, ty: &DataType) -> (i64, u32) {
         DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => civil::split(value, *unit),
         _ => civil::split(value, Unit::Milli),
     }
-}
-
-fn longs<'a>(value: &'a Value, ty: &DataType) -> Result<Longs<'a>, String> {
-    Longs::of(value, ty).ok_or_else(|| format!("{ty} is not carried by an integer"))
 }
 
 /// The pattern as a literal is compiled once; else each time that it changes.

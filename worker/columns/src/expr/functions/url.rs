@@ -1,13 +1,17 @@
 //! PARSE_URL: a part of a URL, as java.net.URL takes it apart. NULL for what is no URL and for a part that it lacks.
 //! URL_ENCODE and URL_DECODE write and read the texts of HTML forms, as java.net.URLEncoder does.
 
-use crate::expr::value::{Kernel, Value, build_texts};
+use crate::expr::value::{Kernel, Value, build_texts, map_texts, write_some};
 use ef_proto::function::Builtin;
 
 pub(super) fn kernel(function: Builtin) -> Result<Kernel, String> {
     match function {
         Builtin::ParseUrl => Ok(parts()),
-        Builtin::UrlEncode | Builtin::UrlDecode => Ok(coding(function == Builtin::UrlEncode)),
+        Builtin::UrlEncode => Ok(map_texts(|text, out| {
+            encode(text, out);
+            Ok(true)
+        })),
+        Builtin::UrlDecode => Ok(map_texts(|text, out| Ok(write_some(decode(text), out)))),
         other => Err(format!("{} is not a function of URLs", other.name())),
     }
 }
@@ -27,26 +31,7 @@ fn parts() -> Kernel {
                     Some(value.to_string())
                 }),
             };
-            out.extend_from_slice(found.as_deref().unwrap_or_default().as_bytes());
-            Ok(found.is_some())
-        })
-    })
-}
-
-fn coding(encodes: bool) -> Kernel {
-    Box::new(move |args, rows| {
-        let texts = args[0].texts();
-        build_texts(rows, |row, out| match texts.get(row) {
-            None => Ok(false),
-            Some(text) if encodes => {
-                encode(text, out);
-                Ok(true)
-            }
-            Some(text) => {
-                let decoded = decode(text);
-                out.extend_from_slice(decoded.as_deref().unwrap_or_default().as_bytes());
-                Ok(decoded.is_some())
-            }
+            Ok(write_some(found, out))
         })
     })
 }

@@ -7,7 +7,7 @@
 use super::document::{self, write_number, write_text};
 use crate::expr::cast::text::{Write, write_float, writer};
 use crate::expr::functions::Literals;
-use crate::expr::value::{Cells, Kernel, Value, build_texts};
+use crate::expr::value::{Cells, Kernel, Value, build_texts, map_texts, write_joined};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type};
 use arrow_array::{Array, ArrayRef, ListArray, StringArray};
@@ -33,25 +33,20 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &Literals)
                 })
             }))
         }
-        Builtin::Json => Ok(Box::new(|args, rows| {
-            let texts = args[0].texts();
-            build_texts(rows, |row, out| {
-                let Some(text) = texts.get(row).filter(|text| !text.trim().is_empty()) else { return Ok(false) };
-                let value = document::read(text).ok_or_else(|| format!("{} is no JSON", super::excerpt(text)))?;
-                document::write_sorted(value, out);
-                Ok(true)
-            })
+        Builtin::Json => Ok(map_texts(|text, out| {
+            if text.trim().is_empty() {
+                return Ok(false);
+            }
+            let value = document::read(text).ok_or_else(|| format!("{} is no JSON", super::excerpt(text)))?;
+            document::write_sorted(value, out);
+            Ok(true)
         })),
         Builtin::JsonArrayAgg => Ok(Box::new(|args, rows| {
             let column = args[0].to_array(rows);
             build_texts(rows, |row, out| {
                 out.push(b'[');
-                for (at, item) in items(column.as_list(), row).enumerate() {
-                    if at > 0 {
-                        out.push(b',');
-                    }
-                    out.extend_from_slice(item.unwrap_or("null").as_bytes());
-                }
+                let items = items(column.as_list(), row).map(|item| item.unwrap_or("null"));
+                write_joined(out, ",", items, |item, out| out.extend_from_slice(item.as_bytes()));
                 out.push(b']');
                 Ok(true)
             })
@@ -96,12 +91,7 @@ fn merged<'a>(objects: impl Iterator<Item = &'a str>, out: &mut Vec<u8>) -> Resu
         return Err(format!("JSON_OBJECTAGG has key '{}' twice; expected are keys that come once", twice[0].0));
     }
     out.push(b'{');
-    for (at, (_, field)) in fields.into_iter().enumerate() {
-        if at > 0 {
-            out.push(b',');
-        }
-        out.extend_from_slice(field.as_bytes());
-    }
+    write_joined(out, ",", fields, |(_, field), out| out.extend_from_slice(field.as_bytes()));
     out.push(b'}');
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! JSON texts, read only where a path leads: a value is a piece of the text until somebody asks what is in it. So numbers keep
 //! the digits that they are written with.
 
+use crate::expr::value::write_joined;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use std::cmp::Ordering;
@@ -179,12 +180,7 @@ fn put(value: &RawValue, sorted: bool, out: &mut Vec<u8>) {
     match kind(value) {
         Kind::List => {
             out.push(b'[');
-            for (at, item) in items(value).into_iter().enumerate() {
-                if at > 0 {
-                    out.push(b',');
-                }
-                put(item, sorted, out);
-            }
+            write_joined(out, ",", items(value), |item, out| put(item, sorted, out));
             out.push(b']');
         }
         Kind::Object => {
@@ -193,14 +189,11 @@ fn put(value: &RawValue, sorted: bool, out: &mut Vec<u8>) {
             if sorted {
                 fields.sort_by(|(a, _), (b, _)| compare(a, b));
             }
-            for (at, (name, value)) in fields.into_iter().enumerate() {
-                if at > 0 {
-                    out.push(b',');
-                }
+            write_joined(out, ",", fields, |(name, value), out| {
                 write_text(&name, out);
                 out.push(b':');
                 put(value, sorted, out);
-            }
+            });
             out.push(b'}');
         }
         Kind::Text => write_text(&text(value).unwrap_or_default(), out),

@@ -9,7 +9,7 @@ mod path;
 pub(super) mod variant;
 
 use super::{Literals, Prepared};
-use crate::expr::value::{Kernel, Value, build_texts};
+use crate::expr::value::{Kernel, Value, build_texts, map_texts, write_joined, write_some};
 use arrow_array::{ArrayRef, BooleanArray};
 use document::Kind;
 use ef_proto::function::Builtin;
@@ -24,8 +24,8 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &Literals)
         Builtin::JsonQuery => query(literals),
         Builtin::JsonExists => exists(literals),
         Builtin::IsJson => Ok(Box::new(is_json)),
-        Builtin::JsonQuote => Ok(each(|text, out| out.extend_from_slice(quoted(text).as_bytes()))),
-        Builtin::JsonUnquote => Ok(each(|text, out| out.extend_from_slice(unquoted(text).as_bytes()))),
+        Builtin::JsonQuote => Ok(map_texts(|text, out| Ok(write_some(Some(quoted(text)), out)))),
+        Builtin::JsonUnquote => Ok(map_texts(|text, out| Ok(write_some(Some(unquoted(text)), out)))),
         Builtin::ParseJson => Ok(variant::parse(false)),
         Builtin::TryParseJson => Ok(variant::parse(true)),
         other => construct::kernel(other, types, literals),
@@ -74,11 +74,7 @@ fn value(literals: &Literals) -> Result<Kernel, String> {
             };
             match word(args, clause, row, "NULL") {
                 "ERROR" => Err(format!("{what} at '{path}' of {}", excerpt(text))),
-                "DEFAULT" => {
-                    let default = args[clause + 1].texts().get(row);
-                    out.extend_from_slice(default.unwrap_or_default().as_bytes());
-                    Ok(default.is_some())
-                }
+                "DEFAULT" => Ok(write_some(args[clause + 1].texts().get(row), out)),
                 _ => Ok(false),
             }
         })
@@ -142,12 +138,7 @@ fn query(literals: &Literals) -> Result<Kernel, String> {
 
 fn write_list(values: &[&RawValue], out: &mut Vec<u8>) {
     out.push(b'[');
-    for (at, value) in values.iter().enumerate() {
-        if at > 0 {
-            out.push(b',');
-        }
-        document::write(value, out);
-    }
+    write_joined(out, ",", values, |value, out| document::write(value, out));
     out.push(b']');
 }
 
@@ -192,18 +183,6 @@ fn is_json(args: &[Value], rows: usize) -> Result<ArrayRef, String> {
         }
     };
     Ok(Arc::new((0..rows).map(|row| Some(is_json(row))).collect::<BooleanArray>()))
-}
-
-/// A text of each text.
-fn each(write: fn(&str, &mut Vec<u8>)) -> Kernel {
-    Box::new(move |args, rows| {
-        let texts = args[0].texts();
-        build_texts(rows, |row, out| {
-            let text = texts.get(row);
-            text.iter().for_each(|text| write(text, out));
-            Ok(text.is_some())
-        })
-    })
 }
 
 /// As a JSON string of ASCII characters.

@@ -5,7 +5,7 @@
 
 use super::document::{self, Kind};
 use crate::expr::cast::text::write_float;
-use crate::expr::value::{Kernel, Longs, build_texts};
+use crate::expr::value::{Kernel, Longs, build_texts, write_some};
 use arrow_array::BooleanArray;
 use ef_proto::schema::DataType;
 use serde_json::value::RawValue;
@@ -111,8 +111,7 @@ pub(crate) fn element(key: &DataType) -> Kernel {
                     return Err(format!("expected {wanted}, found {}", super::excerpt(text)));
                 }
             };
-            found.iter().for_each(|value| out.extend_from_slice(value.get().as_bytes()));
-            Ok(found.is_some())
+            Ok(write_some(found.map(RawValue::get), out))
         })
     })
 }
