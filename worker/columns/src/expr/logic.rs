@@ -40,9 +40,12 @@ fn validity(value: &Value, rows: usize) -> BooleanBuffer {
     }
 }
 
-/// Rows that are known to be `wanted`.
 fn is(value: &Value, wanted: bool) -> BooleanBuffer {
-    let input = value.array().as_boolean();
+    known_as(value.array().as_boolean(), wanted)
+}
+
+/// Rows that are known to be `wanted`: NULL is neither TRUE nor FALSE.
+pub fn known_as(input: &BooleanArray, wanted: bool) -> BooleanBuffer {
     let bits = if wanted { input.values().clone() } else { !input.values() };
     match input.nulls() {
         None => bits,
@@ -56,13 +59,9 @@ pub(crate) fn combine(and: bool, left: &BooleanArray, right: &BooleanArray) -> B
         let (l, r) = (left.values(), right.values());
         return BooleanArray::new(if and { l & r } else { l | r }, None);
     }
-    let known = |array: &BooleanArray, wanted: bool| {
-        let bits = if wanted { array.values().clone() } else { !array.values() };
-        array.nulls().map_or(bits.clone(), |nulls| &bits & nulls.inner())
-    };
     // One side that decides is enough; both must be known otherwise.
-    let decides = &known(left, !and) | &known(right, !and);
-    let agrees = &known(left, and) & &known(right, and);
+    let decides = &known_as(left, !and) | &known_as(right, !and);
+    let agrees = &known_as(left, and) & &known_as(right, and);
     let values = if and { agrees.clone() } else { decides.clone() };
     BooleanArray::new(values, Some(NullBuffer::new(&decides | &agrees)))
 }

@@ -21,6 +21,7 @@ mod tests;
 mod value;
 
 pub use calc::CalcProgram;
+pub use logic::known_as;
 
 use crate::error::Result;
 use arrow_array::cast::AsArray;
@@ -82,10 +83,7 @@ impl Program {
         let array = array.as_boolean_opt().ok_or_else(|| {
             crate::error::Error::invalid(format!("a filter must be BOOLEAN, this one is {}", self.ty))
         })?;
-        Ok(match array.nulls() {
-            None => array.clone(),
-            Some(nulls) => BooleanArray::new(array.values() & nulls.inner(), None),
-        })
+        Ok(BooleanArray::new(known_as(array, true), None))
     }
 }
 

@@ -95,12 +95,7 @@ impl Node {
 fn logical(and: bool, left: &Node, right: &Node, columns: &[usize], rows: &Rows) -> Result<Value> {
     let left = left.evaluate(rows)?.to_array(rows.len);
     let left = left.as_boolean();
-    let decided = match (left.nulls(), and) {
-        (None, true) => !left.values(),
-        (None, false) => left.values().clone(),
-        (Some(nulls), true) => &!left.values() & nulls.inner(),
-        (Some(nulls), false) => left.values() & nulls.inner(),
-    };
+    let decided = logic::known_as(left, !and);
     let open = rows.len - decided.count_set_bits();
     if open == 0 {
         return Ok(Value::Array(Arc::new(left.clone())));
@@ -163,10 +158,7 @@ fn case(branches: &[Branch], otherwise: &Branch, ty: &DataType, rows: &Rows) -> 
         };
         let when = when.as_boolean();
         let taken = if when.len() == rows.len {
-            match when.nulls() {
-                None => &open & when.values(),
-                Some(nulls) => &open & &(when.values() & nulls.inner()),
-            }
+            &open & &logic::known_as(when, true)
         } else {
             let mut next = 0;
             BooleanBuffer::collect_bool(rows.len, |row| {

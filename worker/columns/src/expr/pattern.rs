@@ -233,10 +233,7 @@ impl Pattern {
         let days = match day_of_year {
             Some(n) if n >= 1 && n <= 365 + civil::is_leap(year) as i64 => civil::days_from_civil(year, 1, 1) + n - 1,
             Some(_) => return None,
-            None if (1..=12).contains(&month) && day >= 1 && day <= civil::days_in_month(year, month) => {
-                civil::days_from_civil(year, month, day)
-            }
-            None => return None,
+            None => civil::checked_date(year, month, day)?,
         };
         Some((days * civil::SECONDS_PER_DAY + hour * 3600 + minute * 60 + second, nanos))
     }

@@ -1,6 +1,6 @@
 //! Columns of keys as plain values, and back.
 
-use crate::error::{Error, Result};
+use crate::error::{Code, Error, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
 use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, Float32Array, Float64Array, PrimitiveArray};
@@ -35,47 +35,37 @@ pub fn as_i64<'a>(column: &'a ArrayRef, wide: &'a mut Vec<i64>) -> &'a [i64] {
 
 /// A column of an integer-like type from i64 values; `valid` false is NULL.
 pub fn from_i64(ty: &DataType, values: Vec<i64>, valid: Option<Vec<bool>>) -> Result<ArrayRef> {
-    fn narrow<T: ArrowPrimitiveType>(values: Vec<i64>, nulls: Option<arrow_buffer::NullBuffer>) -> Result<ArrayRef>
+    fn column<T: ArrowPrimitiveType>(ty: Arrow, values: Vec<i64>, nulls: Option<arrow_buffer::NullBuffer>) -> ArrayRef
     where
         T::Native: TryFrom<i64> + Default,
     {
         // NULL slots hold anything; real values came from a column of this type.
         let values: Vec<T::Native> = values.into_iter().map(|v| T::Native::try_from(v).unwrap_or_default()).collect();
-        Ok(Arc::new(PrimitiveArray::<T>::new(values.into(), nulls)))
+        Arc::new(PrimitiveArray::<T>::new(values.into(), nulls).with_data_type(ty))
     }
     let nulls = valid.map(arrow_buffer::NullBuffer::from).filter(|nulls| nulls.null_count() > 0);
-    let arrow = ty.to_arrow();
-    let array: ArrayRef = match &arrow {
-        Arrow::Int64 => return narrow::<Int64Type>(values, nulls),
-        Arrow::Int32 => return narrow::<Int32Type>(values, nulls),
-        Arrow::Int16 => return narrow::<Int16Type>(values, nulls),
-        Arrow::Int8 => return narrow::<Int8Type>(values, nulls),
-        Arrow::Date32 => return narrow::<Date32Type>(values, nulls),
-        Arrow::Time32(_) => return narrow::<Time32MillisecondType>(values, nulls),
-        Arrow::Timestamp(TimeUnit::Millisecond, _) => Arc::new(
-            PrimitiveArray::<TimestampMillisecondType>::new(values.into(), nulls).with_data_type(arrow.clone()),
-        ),
-        Arrow::Timestamp(TimeUnit::Microsecond, _) => Arc::new(
-            PrimitiveArray::<TimestampMicrosecondType>::new(values.into(), nulls).with_data_type(arrow.clone()),
-        ),
-        Arrow::Timestamp(TimeUnit::Nanosecond, _) => {
-            Arc::new(PrimitiveArray::<TimestampNanosecondType>::new(values.into(), nulls).with_data_type(arrow.clone()))
-        }
-        other => {
-            return Err(Error::new(crate::error::Code::Internal, format!("no integers in a column of type {other}")));
-        }
-    };
-    Ok(array)
+    let ty = ty.to_arrow();
+    Ok(match &ty {
+        Arrow::Int64 => column::<Int64Type>(ty, values, nulls),
+        Arrow::Int32 => column::<Int32Type>(ty, values, nulls),
+        Arrow::Int16 => column::<Int16Type>(ty, values, nulls),
+        Arrow::Int8 => column::<Int8Type>(ty, values, nulls),
+        Arrow::Date32 => column::<Date32Type>(ty, values, nulls),
+        Arrow::Time32(_) => column::<Time32MillisecondType>(ty, values, nulls),
+        Arrow::Timestamp(TimeUnit::Millisecond, _) => column::<TimestampMillisecondType>(ty, values, nulls),
+        Arrow::Timestamp(TimeUnit::Microsecond, _) => column::<TimestampMicrosecondType>(ty, values, nulls),
+        Arrow::Timestamp(TimeUnit::Nanosecond, _) => column::<TimestampNanosecondType>(ty, values, nulls),
+        other => return Err(Error::new(Code::Internal, format!("no integers in a column of type {other}"))),
+    })
 }
 
 pub fn bytes_of(column: &ArrayRef) -> Result<(&[i32], &[u8])> {
     match column.data_type() {
         Arrow::Utf8 => Ok((column.as_string::<i32>().value_offsets(), column.as_string::<i32>().value_data())),
         Arrow::Binary => Ok((column.as_binary::<i32>().value_offsets(), column.as_binary::<i32>().value_data())),
-        other => Err(Error::new(
-            crate::error::Code::Internal,
-            format!("key column of type {other} where STRING or BYTES was planned"),
-        )),
+        other => {
+            Err(Error::new(Code::Internal, format!("key column of type {other} where STRING or BYTES was planned")))
+        }
     }
 }
 

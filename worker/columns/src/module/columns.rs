@@ -12,7 +12,6 @@
 //! A result is one column; that of a table function a list: a column whose `ends` say which rows are whose, then those of
 //! the rows.
 
-use arrow_array::builder::BooleanBufferBuilder;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BinaryArray, BooleanArray, ListArray, StringArray, StructArray, make_array};
 use arrow_buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
@@ -148,9 +147,7 @@ fn column(memory: &[u8], at: usize, rows: usize, ty: &DataType) -> Result<ArrayR
 }
 
 fn booleans(bytes: &[u8]) -> BooleanBuffer {
-    let mut bits = BooleanBufferBuilder::new(bytes.len());
-    bytes.iter().for_each(|byte| bits.append(*byte != 0));
-    bits.finish()
+    bytes.iter().map(|byte| *byte != 0).collect()
 }
 
 /// Ascending places from 0 to at most `most`, one more than there are rows.

@@ -146,8 +146,9 @@ fn date_at(text: &[u8], at: &mut usize) -> Option<i64> {
     checked_date(if negative { -(year as i64) } else { year as i64 }, month, day)
 }
 
+/// Days since 1970-01-01; None where the calendar has no such day.
 #[inline]
-fn checked_date(year: i64, month: u32, day: u32) -> Option<i64> {
+pub(crate) fn checked_date(year: i64, month: u32, day: u32) -> Option<i64> {
     let valid = (1..=12).contains(&month) && day >= 1 && (day <= 28 || day <= days_in_month(year, month));
     valid.then(|| days_from_civil(year, month, day))
 }

@@ -3,7 +3,7 @@
 //!
 //! Text that could be two different days is a [`Doubt`], never one of them.
 
-use super::civil;
+use super::civil::{self, checked_date};
 use ef_proto::connector::DateOrder;
 
 /// A day, a time of the day, or both.
@@ -91,13 +91,8 @@ pub fn parse(text: &[u8], order: Option<DateOrder>) -> Result<Moment, Doubt> {
     if scan.at < text.len() {
         return Err(Doubt::Form);
     }
-    moment.days = Some(day_of(year, month, day).ok_or(Doubt::Form)?);
+    moment.days = Some(checked_date(year, month, day).ok_or(Doubt::Form)?);
     Ok(moment)
-}
-
-fn day_of(year: i64, month: u32, day: u32) -> Option<i64> {
-    let valid = (1..=12).contains(&month) && (1..=civil::days_in_month(year, month)).contains(&day);
-    valid.then(|| civil::days_from_civil(year, month, day))
 }
 
 struct Scan<'a> {
@@ -233,13 +228,13 @@ impl Scan<'_> {
         }
         let year = if last_digits == 2 { short_year(last) } else { last };
         let first = first as u32;
-        let (days_first, months_first) = (day_of(year, second, first), day_of(year, first, second));
+        let (days_first, months_first) = (checked_date(year, second, first), checked_date(year, first, second));
         // Points stand where the day is first, by the standards of all who write them.
         let order = order.or((separator == b'.').then_some(DateOrder::DayFirst));
         let day_first = match order {
             Some(order) => order == DateOrder::DayFirst,
             // It may be the year that comes first.
-            None if last_digits == 2 && day_of(short_year(first as i64), second, last as u32).is_some() => {
+            None if last_digits == 2 && checked_date(short_year(first as i64), second, last as u32).is_some() => {
                 return Err(Doubt::Order);
             }
             None if days_first.is_some() && months_first.is_some() && days_first != months_first => {

@@ -5,6 +5,7 @@
 //! decimals fail on overflow. Which group a row belongs to is the caller's affair.
 
 use crate::error::{Code, Error, Result};
+use crate::expr::known_as;
 use crate::keys::Selection;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef};
@@ -286,13 +287,7 @@ impl Accumulators {
                 Some(arg) => arg.nulls().filter(|nulls| nulls.null_count() > 0).map(|nulls| nulls.inner().clone()),
                 None => None,
             };
-            let filter = of.filter.map(|filter| {
-                let filter = columns[filter].as_boolean();
-                match filter.nulls() {
-                    Some(nulls) => filter.values() & nulls.inner(),
-                    None => filter.values().clone(),
-                }
-            });
+            let filter = of.filter.map(|filter| known_as(columns[filter].as_boolean(), true));
             let mask = match (nulls, filter) {
                 (Some(nulls), Some(filter)) => Some(&nulls & &filter),
                 (nulls, filter) => nulls.or(filter),

@@ -3,14 +3,14 @@
 use super::apart::{Judge, Run, Sums};
 use super::rows::{Columns, Path, Row, Rows};
 use crate::error::{Context, Result};
-use crate::expr::{EvalContext, Program};
+use crate::expr::{EvalContext, Program, known_as};
 use crate::keys::Selection;
 use crate::operator::accumulate::Accumulators;
 use crate::operator::batches::pick;
 use crate::operator::keyed::put_bytes;
 use crate::operator::row_format::RowFormat;
 use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch, UInt32Array, new_null_array};
+use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
 use arrow_buffer::BooleanBuffer;
 use arrow_row::{RowConverter, SortField};
 use arrow_select::concat::concat;
@@ -136,7 +136,7 @@ impl Items {
         let evaluate = |condition: &mut Condition| match condition {
             Condition::Row(program) => {
                 let fits = program.evaluate_columns(&columns, rows, &EvalContext::at(now_ms))?;
-                Ok(Answer::Rows(are_true(fits.as_boolean())))
+                Ok(Answer::Rows(known_as(fits.as_boolean(), true)))
             }
             Condition::Always => Ok(Answer::Always),
             Condition::Run(..) => Ok(Answer::Unknown),
@@ -337,14 +337,6 @@ impl Items {
             accumulators.clear();
         }
         Ok(made)
-    }
-}
-
-/// NULL is as good as FALSE.
-fn are_true(answers: &BooleanArray) -> BooleanBuffer {
-    match answers.nulls() {
-        Some(there) => answers.values() & there.inner(),
-        None => answers.values().clone(),
     }
 }
 

@@ -222,11 +222,10 @@ pub(crate) fn parse_date(text: &str) -> Option<i32> {
     });
     let year = parts.next()??;
     let (month, day) = (parts.next().unwrap_or(Some(1))?, parts.next().unwrap_or(Some(1))?);
-    let is_day = (1..=12).contains(&month) && (1..=civil::days_in_month(year.into(), month)).contains(&day);
-    if !is_day || parts.next().is_some() {
+    if parts.next().is_some() {
         return None;
     }
-    i32::try_from(civil::days_from_civil(year.into(), month, day)).ok()
+    i32::try_from(civil::checked_date(year.into(), month, day)?).ok()
 }
 
 pub(super) fn parse(to: &DataType, safe: bool) -> Option<Kernel> {
