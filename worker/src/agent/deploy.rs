@@ -47,8 +47,8 @@ pub(super) struct Deployment {
     pub last: Arc<AtomicBool>,
 }
 
-/// What a deployment holds beside its tasks. Each task has a share of it, and gives it back before its sender of
-/// events: when all have left, nothing of the deployment is there any more.
+/// What a deployment holds beside its tasks. Each task has a share of it, and drops the share before it drops its
+/// sender of events. So when that channel closes, nothing of the deployment is there any more.
 struct Held {
     scratch: tempdir::Owned,
     _registration: Option<Registration>,

@@ -7,6 +7,7 @@ use arrow_schema::{ArrowError, SortOptions};
 use ef_proto::plan::Order;
 use ef_proto::schema::{Field, Schema};
 
+/// The format of rows whose columns have certain types.
 pub struct RowFormat(RowConverter);
 
 impl RowFormat {

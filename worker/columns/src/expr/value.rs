@@ -422,7 +422,7 @@ pub(crate) fn row_of(
     StructArray::try_new(fields, columns, nulls).map(|a| Arc::new(a) as ArrayRef).map_err(|e| e.to_string())
 }
 
-/// The fields of a ROW as the rows show them: what lies under a NULL row must not fail a cast.
+/// A field of a ROW as the rows show it: what lies under a NULL row is no value, and must not fail a cast.
 pub(crate) fn masked(column: &ArrayRef, rows: Option<&NullBuffer>) -> Result<ArrayRef, String> {
     let Some(rows) = rows else { return Ok(column.clone()) };
     arrow_select::nullif::nullif(column, &BooleanArray::new(!rows.inner(), None)).map_err(|e| e.to_string())

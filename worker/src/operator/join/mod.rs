@@ -8,6 +8,7 @@ mod side;
 #[cfg(test)]
 mod tests;
 
+use super::batches::{null_keys, take_retractions};
 use super::state::{Keys, Pieces};
 use super::store_keys::StoreKeys;
 use super::{Operator, Scope};
@@ -15,7 +16,6 @@ use crate::error::{Error, Result};
 use crate::expr::Program;
 use crate::frame::BATCH_ROWS;
 use crate::keys::{NO_GROUP, Selection};
-use crate::operator::batches::{null_keys, take_retractions};
 use crate::state::Store;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
