@@ -15,7 +15,7 @@ use crate::error::{Code, Context, Error, Result};
 use crate::expr::{EvalContext, Program};
 use crate::frame::BATCH_ROWS;
 use crate::lookup::{Answer, Lookup, REQUESTS_MAX};
-use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
+use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::SchemaRef;
 use cache::{Cache, Rows};

@@ -25,7 +25,7 @@ pub use logic::known_as;
 
 use crate::error::Result;
 use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch};
+use arrow_array::{ArrayRef, BooleanArray, RecordBatch};
 use arrow_buffer::BooleanBuffer;
 use ef_proto::expr::Expr;
 use ef_proto::schema::{DataType, Schema};
