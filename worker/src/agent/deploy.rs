@@ -47,8 +47,8 @@ pub(super) struct Deployment {
     pub last: Arc<AtomicBool>,
 }
 
-/// What a deployment holds beside its tasks. Each task has a share of it, and gives it back before it says that it has
-/// left: when all have left, nothing of the deployment is there any more.
+/// What a deployment holds beside its tasks. Each task has a share of it, and drops the share before it drops its
+/// sender of events. So when that channel closes, nothing of the deployment is there any more.
 struct Held {
     scratch: tempdir::Owned,
     _registration: Option<Registration>,
@@ -64,7 +64,7 @@ pub(super) struct Started {
     pub metrics: Arc<OperatorMetrics>,
 }
 
-type Failed = (OperatorId, Error);
+pub(super) type Failed = (OperatorId, Error);
 
 /// Starts all tasks of the deployment that are placed here; none, if one of them cannot start.
 pub(super) async fn deploy(
@@ -240,7 +240,6 @@ impl<'a> Builder<'a> {
                     error.message = hidden.hide(&error.message);
                     let _ = events.blocking_send(TaskEvent::Failed { operator, error });
                 }
-                let _ = events.blocking_send(TaskEvent::Exited);
             };
             // Those that run already leave with `started`.
             thread.spawn(run).map_err(|e| {

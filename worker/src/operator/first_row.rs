@@ -5,21 +5,19 @@
 //! and for a row that waits its time and the row. A job that began when such rows were a Top-N has the rows of that
 //! ([`super::top_n`]): all of them have left.
 
+use super::batches::pick;
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64};
-use super::state::Pieces;
+use super::row_format::RowFormat;
+use super::state::{AnyState, Pieces};
 use super::window_assign::times_ms;
-use super::{Operator, Scope, key_types};
+use super::{Operator, Scope, Untimely, key_types};
 use crate::error::{Context, Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::Selection;
 use crate::state::{Kind, Store};
 use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch, UInt32Array};
-use arrow_row::{RowConverter, SortField};
 use arrow_schema::SchemaRef;
-use arrow_select::take::take;
-use ef_proto::checkpoint::Contents;
 use ef_proto::plan::{self, Time};
-use ef_proto::rpc::LateRow;
 use ef_proto::schema::{RowKind, Schema};
 use foldhash::fast::RandomState;
 use std::collections::HashMap;
@@ -46,6 +44,8 @@ enum First {
 }
 
 impl Entry for First {
+    const OWNER: &'static str = "first rows";
+
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             First::None => {}
@@ -90,11 +90,9 @@ pub struct FirstRow {
     numbered: bool,
     output: SchemaRef,
     first: Keyed<First>,
-    rows: RowConverter,
+    rows: RowFormat,
     watermark: i64,
-    late: u64,
-    first_late: Option<LateRow>,
-    null_times: u64,
+    untimely: Untimely,
 }
 
 impl FirstRow {
@@ -105,18 +103,15 @@ impl FirstRow {
         output: &Schema,
         max_parallelism: u16,
     ) -> Result<FirstRow> {
-        let all = input.fields.iter().map(|field| SortField::new(field.ty.to_arrow())).collect();
         Ok(FirstRow {
             keys: plan.keys.clone(),
             time,
             numbered: plan.numbered,
             output: output.to_arrow(),
             first: Keyed::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
-            rows: RowConverter::new(all).invalid(|| "rows with these columns cannot wait".into())?,
+            rows: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot wait".into())?,
             watermark: i64::MIN,
-            late: 0,
-            first_late: None,
-            null_times: 0,
+            untimely: Untimely::default(),
         })
     }
 
@@ -128,8 +123,7 @@ impl FirstRow {
             columns.push(Arc::new(Int64Array::from_value(1, rows)));
         }
         columns.push(Arc::new(Int8Array::from_value(RowKind::Insert as i8, rows)));
-        let batch = RecordBatch::try_new(self.output.clone(), columns);
-        scope.out.emit(batch.internal(|| "the first rows of keys".into())?)
+        scope.emit(&self.output, columns, "the first rows of keys")
     }
 
     /// By processing time: rows leave with the batch that they came with.
@@ -157,8 +151,7 @@ impl FirstRow {
             };
             // What has left could have been later than this row: nobody can tell any more.
             if time_ms <= self.watermark {
-                self.late += 1;
-                self.first_late.get_or_insert(LateRow { window_end_ms: time_ms, event_time_ms: self.watermark });
+                self.untimely.count_late(1, time_ms, self.watermark);
                 continue;
             }
             let known = best.get(&id).map(|(best, _)| *best).or(known);
@@ -169,7 +162,7 @@ impl FirstRow {
         let mut best: Vec<(u32, (i64, u32))> = best.into_iter().collect();
         best.sort_unstable_by_key(|(_, (_, row))| *row);
         let columns = picked(batch, best.iter().map(|(_, (_, row))| *row).collect())?;
-        let rows = self.rows.convert_columns(&columns).internal(|| "encoding rows".into())?;
+        let rows = self.rows.encode(&columns, "encoding rows")?;
         for (row, (id, (time_ms, _))) in rows.iter().zip(best) {
             let kept = First::Waits(time_ms, row.as_ref().into());
             self.first.change(id, |first| *first = kept);
@@ -182,8 +175,7 @@ fn picked(batch: &RecordBatch, rows: Vec<u32>) -> Result<Vec<ArrayRef>> {
     if rows.len() == batch.num_rows() {
         return Ok(batch.columns().to_vec());
     }
-    let rows = UInt32Array::from(rows);
-    batch.columns().iter().map(|column| take(column, &rows, None).internal(|| "picking rows".into())).collect()
+    pick(batch.columns(), &UInt32Array::from(rows), "picking rows")
 }
 
 impl Operator for FirstRow {
@@ -198,7 +190,7 @@ impl Operator for FirstRow {
             Time::Event { column } => {
                 let mut times = Vec::new();
                 times_ms(batch.column(column), &mut times)?;
-                self.null_times += times.iter().filter(|time| time.is_none()).count() as u64;
+                self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;
                 let there: Vec<u32> = (0..times.len() as u32).filter(|row| times[*row as usize].is_some()).collect();
                 let ids = self.first.find(&keys, Selection::Some(&there), scope.store)?;
                 self.hold(&batch, &times, &there, ids)?;
@@ -214,12 +206,7 @@ impl Operator for FirstRow {
     }
 
     fn on_settled(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<()> {
-        loop {
-            let due = self.first.due(time, scope.store)?;
-            if due.is_empty() {
-                self.first.settle();
-                return Ok(());
-            }
+        while let Some(due) = self.first.due(time, scope.store)? {
             let mut leaving = Vec::with_capacity(due.len());
             for id in due {
                 if let First::Waits(time_ms, row) = self.first.change(id, |first| std::mem::replace(first, First::Left))
@@ -230,20 +217,19 @@ impl Operator for FirstRow {
             self.first.settle();
             leaving.sort_by_key(|(time_ms, _)| *time_ms);
             for leaving in leaving.chunks(BATCH_ROWS) {
-                let parser = self.rows.parser();
-                let rows = leaving.iter().map(|(_, row)| parser.parse(row));
-                let columns = self.rows.convert_rows(rows).corrupt(|| "first rows in the state".into())?;
+                let columns = self.rows.decode(leaving.iter().map(|(_, row)| &**row), "first rows")?;
                 self.emit(columns, leaving.len(), scope)?;
             }
         }
+        Ok(())
     }
 
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
-        self.first.on_clock(scope.now_ms, scope.store)
+    fn keyed(&self) -> Option<&dyn AnyState> {
+        Some(&self.first)
     }
 
-    fn clocked(&self) -> bool {
-        self.first.clocked()
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+        Some(&mut self.first)
     }
 
     fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
@@ -258,7 +244,7 @@ impl Operator for FirstRow {
                 Some((&VERSION, mut rest)) => watermarks.push(take_i64(&mut rest)?),
                 Some((&TOP_N, _)) if store.kind() == Kind::Disk => return self.take_over(store),
                 Some((&TOP_N, _)) => {}
-                _ => return Err(Error::corrupt("the state of first rows has an unknown form")),
+                _ => return Err(self.first.unknown_form()),
             }
         }
         // All old subtasks were at the same barrier.
@@ -266,28 +252,8 @@ impl Operator for FirstRow {
         self.first.restore(store, blobs.is_empty())
     }
 
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
-        self.first.spill(store)
-    }
-
-    fn contents(&self) -> Option<Contents> {
-        Some(self.first.contents())
-    }
-
-    fn memory_bytes(&self) -> usize {
-        self.first.memory_bytes()
-    }
-
-    fn late_rows(&self) -> u64 {
-        self.late
-    }
-
-    fn first_late(&self) -> Option<LateRow> {
-        self.first_late
-    }
-
-    fn null_time_rows(&self) -> u64 {
-        self.null_times
+    fn untimely(&self) -> Untimely {
+        self.untimely
     }
 }
 

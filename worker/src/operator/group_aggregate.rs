@@ -8,7 +8,7 @@ mod changed;
 mod tests;
 
 use super::accumulate::Accumulators;
-use super::state::{KeyedState, Keys, Values};
+use super::state::{AnyState, KeyedState, Keys, Values};
 use super::{Operator, Scope, key_types};
 use crate::error::{Code, Context, Error, Result};
 use crate::keys::Selection;
@@ -20,7 +20,6 @@ use arrow_schema::SchemaRef;
 use arrow_select::concat::concat;
 use arrow_select::take::take;
 use changed::mark_changes;
-use ef_proto::checkpoint::Contents;
 use ef_proto::plan::{self, Aggregate};
 use ef_proto::schema::{RowKind, Schema};
 
@@ -36,6 +35,7 @@ struct Groups {
 }
 
 impl Values for Groups {
+    const OWNER: &'static str = "a group aggregate";
     const DATED: bool = false;
 
     fn resize(&mut self, slots: usize) {
@@ -185,16 +185,10 @@ impl Operator for GroupAggregate {
 
         // Rows of the output: (position in `old` or, after those, in `new`; position in `touched`; kind).
         let mut changed = vec![false; known.len()];
-        {
-            let mut positions = Vec::with_capacity(known.len());
-            for (i, group) in touched.iter().enumerate() {
-                if self.state.is_live(*group) {
-                    positions.push(i);
-                }
-            }
-            for (old, new) in old.iter().zip(&new) {
-                mark_changes(old, new, &positions, &mut changed)?;
-            }
+        let mut positions = Vec::with_capacity(known.len());
+        positions.extend((0..touched.len()).filter(|i| self.state.is_live(touched[*i])));
+        for (old, new) in old.iter().zip(&new) {
+            mark_changes(old, new, &positions, &mut changed);
         }
         let (mut values, mut keys, mut kinds) = (Vec::new(), Vec::new(), Vec::new());
         let mut at_old = 0u32;
@@ -245,9 +239,7 @@ impl Operator for GroupAggregate {
                 }
             }
             columns.push(std::sync::Arc::new(Int8Array::from(kinds)));
-            let batch =
-                RecordBatch::try_new(self.schema.clone(), columns).internal(|| "group aggregate's output".into())?;
-            scope.out.emit(batch)?;
+            scope.emit(&self.schema, columns, "group aggregate's output")?;
         }
         gone.into_iter().for_each(|group| self.state.remove(group));
         self.state.settle();
@@ -256,12 +248,12 @@ impl Operator for GroupAggregate {
         Ok(())
     }
 
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
-        self.state.on_clock(scope.now_ms, scope.store)
+    fn keyed(&self) -> Option<&dyn AnyState> {
+        Some(&self.state)
     }
 
-    fn clocked(&self) -> bool {
-        self.state.clocked()
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+        Some(&mut self.state)
     }
 
     fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
@@ -276,7 +268,7 @@ impl Operator for GroupAggregate {
                     let arrived = u64::from_le_bytes(rest.try_into().expect("8 bytes"));
                     self.state.values.arrived = self.state.values.arrived.max(arrived);
                 }
-                _ => return Err(Error::corrupt("the state of a group aggregate has an unknown form")),
+                _ => return Err(self.state.unknown_form()),
             }
         }
         self.state.restore(store, blobs.is_empty())
@@ -286,10 +278,6 @@ impl Operator for GroupAggregate {
         self.state.spill(store)?;
         self.touched_in = Vec::new();
         Ok(())
-    }
-
-    fn contents(&self) -> Option<Contents> {
-        Some(self.state.contents())
     }
 
     fn memory_bytes(&self) -> usize {

@@ -3,28 +3,23 @@
 //! The time between a left and a right row lies between two bounds. Each row is kept with the event time until which it is
 //! needed. A row at time t meets the rows of the other side for which that lies between t and t plus the width of the interval.
 
+use super::batches::pick;
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
 use super::late_search::first_not;
+use super::row_format::RowFormat;
+use super::state::AnyState;
 use super::window_assign::times_ms;
-use super::{Operator, Scope, key_types};
-use crate::error::{Context, Error, Result};
+use super::{Operator, Scope, Untimely, key_types};
+use crate::error::{Context, Result};
 use crate::expr::{EvalContext, Program};
 use crate::frame::BATCH_ROWS;
 use crate::keys::Selection;
-use crate::state::Store;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
-use arrow_row::{RowConverter, SortField};
 use arrow_schema::SchemaRef;
-use arrow_select::take::take;
-use ef_proto::checkpoint::Contents;
 use ef_proto::plan::{self, JoinInterval, JoinKind};
-use ef_proto::rpc::LateRow;
 use ef_proto::schema::Schema;
 use std::collections::VecDeque;
-
-/// Version of the blob.
-const VERSION: u8 = 1;
 
 /// Bytes that a row takes beside its own.
 const OVERHEAD: usize = 32;
@@ -60,6 +55,8 @@ impl Rows {
 }
 
 impl Entry for Rows {
+    const OWNER: &'static str = "an interval join";
+
     fn put(&self, out: &mut Vec<u8>) {
         for rows in &self.sides {
             out.extend_from_slice(&(rows.len() as u32).to_le_bytes());
@@ -115,14 +112,12 @@ pub struct IntervalJoin {
     keep_ms: [i64; 2],
     output: SchemaRef,
     rows: Keyed<Rows>,
-    converters: [RowConverter; 2],
+    converters: [RowFormat; 2],
     schemas: [SchemaRef; 2],
     filter: Option<Program>,
     watermark: i64,
-    /// Rows whose counterparts may have left before they came.
-    late: u64,
-    first_late: Option<LateRow>,
-    null_times: u64,
+    /// Late rows are those whose counterparts may have left before they came.
+    untimely: Untimely,
 }
 
 impl IntervalJoin {
@@ -135,10 +130,8 @@ impl IntervalJoin {
     ) -> Result<IntervalJoin> {
         let keys: [Vec<usize>; 2] =
             [plan.keys.iter().map(|pair| pair.0).collect(), plan.keys.iter().map(|pair| pair.1).collect()];
-        let converter = |schema: &Schema| {
-            let fields = schema.fields.iter().map(|field| SortField::new(field.ty.to_arrow())).collect();
-            RowConverter::new(fields).invalid(|| "rows with these columns cannot be kept".into())
-        };
+        let converter =
+            |schema: &Schema| RowFormat::of(&schema.fields).invalid(|| "rows with these columns cannot be kept".into());
         let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
         Ok(IntervalJoin {
             kind: plan.kind,
@@ -151,9 +144,7 @@ impl IntervalJoin {
             schemas: [left.to_arrow(), right.to_arrow()],
             filter: plan.filter.as_ref().map(|filter| Program::compile(filter, &both)).transpose()?,
             watermark: i64::MIN,
-            late: 0,
-            first_late: None,
-            null_times: 0,
+            untimely: Untimely::default(),
         })
     }
 
@@ -173,9 +164,7 @@ impl IntervalJoin {
     }
 
     fn decode<'a>(&self, side: usize, rows: impl Iterator<Item = &'a [u8]>) -> Result<Vec<ArrayRef>> {
-        let parser = self.converters[side].parser();
-        let rows = rows.map(|row| parser.parse(row));
-        self.converters[side].convert_rows(rows).corrupt(|| "rows of an interval join in the state".into())
+        self.converters[side].decode(rows, "rows of an interval join")
     }
 
     /// The pairs that fulfil the condition leave. `met`: whether a row of the batch has met one.
@@ -192,10 +181,7 @@ impl IntervalJoin {
         }
         let other = 1 - side;
         let place: UInt32Array = pairs.iter().map(|pair| Some(pair.row)).collect();
-        let pick = |column: &ArrayRef, places: &UInt32Array| {
-            take(column, places, None).internal(|| "rows of an interval join".into())
-        };
-        let own = batch.columns().iter().map(|column| pick(column, &place)).collect::<Result<Vec<_>>>()?;
+        let own = pick(batch.columns(), &place, "rows of an interval join")?;
         let held = |pair: &Pair| &*self.rows.entry(pair.key).sides[other][pair.at as usize].row;
         let held = self.decode(other, pairs.iter().map(held))?;
         let mut columns = if side == 0 { [own, held] } else { [held, own] }.concat();
@@ -229,8 +215,7 @@ impl IntervalJoin {
         }
         if !leaving.is_empty() {
             if leaving.len() < pairs.len() {
-                let leaving = UInt32Array::from(leaving);
-                columns = columns.iter().map(|column| pick(column, &leaving)).collect::<Result<_>>()?;
+                columns = pick(&columns, &UInt32Array::from(leaving), "rows of an interval join")?;
             }
             self.emit(columns, scope)?;
         }
@@ -259,8 +244,7 @@ impl IntervalJoin {
     }
 
     fn emit(&self, columns: Vec<ArrayRef>, scope: &mut Scope<'_>) -> Result<()> {
-        let batch = RecordBatch::try_new(self.output.clone(), columns);
-        scope.out.emit(batch.internal(|| "output of an interval join".into())?)
+        scope.emit(&self.output, columns, "output of an interval join")
     }
 }
 
@@ -268,10 +252,9 @@ impl Operator for IntervalJoin {
     fn on_batch(&mut self, side: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
         let mut times = Vec::new();
         times_ms(batch.column(self.times[side]), &mut times)?;
-        self.null_times += times.iter().filter(|time| time.is_none()).count() as u64;
+        self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;
         for time_ms in times.iter().flatten().filter(|time_ms| **time_ms <= self.watermark) {
-            self.late += 1;
-            self.first_late.get_or_insert(LateRow { window_end_ms: *time_ms, event_time_ms: self.watermark });
+            self.untimely.count_late(1, *time_ms, self.watermark);
         }
         let keys: Vec<ArrayRef> = self.keys[side].iter().map(|key| batch.column(*key).clone()).collect();
         let can_meet = |row: usize| times[row].is_some() && keys.iter().all(|key| key.is_valid(row));
@@ -297,7 +280,7 @@ impl Operator for IntervalJoin {
             }
         }
         self.meet(side, &batch, &mut pairs, &mut met, scope)?;
-        let encoded = self.converters[side].convert_columns(batch.columns()).internal(|| "encoding rows".into())?;
+        let encoded = self.converters[side].encode(batch.columns(), "encoding rows")?;
         let is_outer = self.is_outer(side);
         let mut alone: Vec<u32> = Vec::new();
         if is_outer {
@@ -326,12 +309,7 @@ impl Operator for IntervalJoin {
     fn on_watermark(&mut self, watermark: i64, scope: &mut Scope<'_>) -> Result<()> {
         self.watermark = self.watermark.max(watermark);
         let watermark = self.watermark;
-        loop {
-            let due = self.rows.due(watermark, scope.store)?;
-            if due.is_empty() {
-                self.rows.settle();
-                return Ok(());
-            }
+        while let Some(due) = self.rows.due(watermark, scope.store)? {
             let mut alone: [Vec<Held>; 2] = Default::default();
             for id in due {
                 self.rows.change(id, |rows| {
@@ -349,6 +327,7 @@ impl Operator for IntervalJoin {
                 }
             }
         }
+        Ok(())
     }
 
     /// A row leaves when its counterpart comes, or when none can come any more.
@@ -356,40 +335,16 @@ impl Operator for IntervalJoin {
         self.keep_ms.into_iter().max().and_then(|keep_ms| u64::try_from(keep_ms).ok()).unwrap_or(0)
     }
 
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
-        self.rows.write(store)?;
-        Ok(vec![VERSION])
+    fn keyed(&self) -> Option<&dyn AnyState> {
+        Some(&self.rows)
     }
 
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
-        if blobs.iter().any(|blob| blob.as_slice() != [VERSION]) {
-            return Err(Error::corrupt("the state of an interval join has an unknown form"));
-        }
-        self.rows.restore(store, blobs.is_empty())
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+        Some(&mut self.rows)
     }
 
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
-        self.rows.spill(store)
-    }
-
-    fn contents(&self) -> Option<Contents> {
-        Some(self.rows.contents())
-    }
-
-    fn memory_bytes(&self) -> usize {
-        self.rows.memory_bytes()
-    }
-
-    fn late_rows(&self) -> u64 {
-        self.late
-    }
-
-    fn first_late(&self) -> Option<LateRow> {
-        self.first_late
-    }
-
-    fn null_time_rows(&self) -> u64 {
-        self.null_times
+    fn untimely(&self) -> Untimely {
+        self.untimely
     }
 }
 

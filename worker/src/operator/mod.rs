@@ -10,6 +10,7 @@ use ef_proto::schema::{DataType, Schema};
 use std::ops::Range;
 
 pub mod accumulate;
+mod batches;
 pub mod calc;
 mod contract;
 pub mod first_row;
@@ -26,6 +27,7 @@ mod map_store;
 pub mod over;
 pub mod pattern;
 pub mod predict;
+mod row_format;
 pub mod session;
 pub mod shared_join;
 mod state;
@@ -40,7 +42,7 @@ pub mod window_assign;
 pub mod window_join;
 pub mod window_top_n;
 
-pub use contract::{Emit, Operator, Scope};
+pub use contract::{Emit, Operator, Scope, Untimely};
 pub use inherited::Inherited;
 
 use calc::Calc;

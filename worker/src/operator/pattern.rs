@@ -15,6 +15,8 @@ mod together;
 mod ways;
 
 use super::keyed::Keyed;
+use super::row_format::RowFormat;
+use super::state::AnyState;
 use super::window_assign::times_ms;
 use super::{Operator, Scope, key_types};
 use crate::error::{Context, Error, Result};
@@ -22,10 +24,8 @@ use crate::frame::{BATCH_ROWS, END_OF_TIME};
 use crate::keys::Selection;
 use crate::state::Store;
 use arrow_array::{Array, ArrayRef, RecordBatch};
-use arrow_row::{RowConverter, SortField};
-use arrow_schema::{SchemaRef, SortOptions};
+use arrow_schema::SchemaRef;
 use arrow_select::concat::concat;
-use ef_proto::checkpoint::Contents;
 use ef_proto::plan::{self, Time};
 use ef_proto::schema::Schema;
 use items::{Current, Items};
@@ -43,7 +43,7 @@ pub struct Match {
     rows: Keyed<Runs>,
     items: Items,
     /// Of rows that come with equal times: by what they are sorted.
-    ties: Option<RowConverter>,
+    ties: Option<RowFormat>,
     matches: Vec<Found>,
     /// How many those are.
     waiting: usize,
@@ -58,12 +58,7 @@ struct Found {
 
 impl Match {
     pub fn new(plan: &plan::Match, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<Match> {
-        let ties = plan.ties.iter().filter_map(|order| {
-            let options = SortOptions { descending: order.descending, nulls_first: order.nulls_first };
-            Some(SortField::new_with_options(input.fields.get(order.column)?.ty.to_arrow(), options))
-        });
-        let ties: Vec<SortField> = ties.collect();
-        let converter = (!ties.is_empty()).then(|| RowConverter::new(ties)).transpose();
+        let converter = (!plan.ties.is_empty()).then(|| RowFormat::ordered(&plan.ties, input)).transpose();
         Ok(Match {
             output: output.to_arrow(),
             rules: Rules::new(plan),
@@ -113,8 +108,7 @@ impl Match {
             let values: Vec<&dyn Array> = matches.iter().map(|found| found.measures[measure].as_ref()).collect();
             columns.push(concat(&values).internal(|| "measures of matches".into())?);
         }
-        let batch = RecordBatch::try_new(self.output.clone(), columns);
-        scope.out.emit(batch.internal(|| "output of MATCH_RECOGNIZE".into())?)
+        scope.emit(&self.output, columns, "output of MATCH_RECOGNIZE")
     }
 
     /// The rows of a batch as they are to be taken.
@@ -122,7 +116,7 @@ impl Match {
         let mut order: Vec<usize> = (0..batch.num_rows()).filter(|row| times[*row].is_some()).collect();
         if let Some(converter) = &self.ties {
             let columns: Vec<ArrayRef> = self.plan.ties.iter().map(|by| batch.column(by.column).clone()).collect();
-            let ties = converter.convert_columns(&columns).internal(|| "rows of equal time".into())?;
+            let ties = converter.encode(&columns, "rows of equal time")?;
             order.sort_by(|a, b| times[*a].cmp(&times[*b]).then_with(|| ties.row(*a).cmp(&ties.row(*b))));
         }
         Ok(order)
@@ -130,18 +124,14 @@ impl Match {
 
     /// Time goes on without rows: the next one comes at `next_ms` at the earliest.
     fn expire(&mut self, next_ms: i64, scope: &mut Scope<'_>) -> Result<()> {
-        loop {
-            let due = self.rows.due(next_ms, scope.store)?;
-            if due.is_empty() {
-                self.rows.settle();
-                return Ok(());
-            }
+        while let Some(due) = self.rows.due(next_ms, scope.store)? {
             for id in due {
                 self.change(id, scope.now_ms, |runs, rules, _| runs.expire(rules, next_ms))?;
             }
             self.emit(scope)?;
             self.rows.settle();
         }
+        Ok(())
     }
 }
 
@@ -202,20 +192,16 @@ impl Operator for Match {
 
     fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
         if blobs.iter().any(|blob| !matches!(blob.as_slice(), [1..=VERSION])) {
-            return Err(Error::corrupt("the state of MATCH_RECOGNIZE has an unknown form"));
+            return Err(self.rows.unknown_form());
         }
         self.rows.restore(store, blobs.is_empty())
     }
 
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
-        self.rows.spill(store)
+    fn keyed(&self) -> Option<&dyn AnyState> {
+        Some(&self.rows)
     }
 
-    fn contents(&self) -> Option<Contents> {
-        Some(self.rows.contents())
-    }
-
-    fn memory_bytes(&self) -> usize {
-        self.rows.memory_bytes()
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+        Some(&mut self.rows)
     }
 }

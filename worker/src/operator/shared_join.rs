@@ -4,7 +4,9 @@
 //! Changes of the table wait for the next barrier, so that they count from the same place in the stream in all subtasks. Before
 //! the first barrier, and in a job without checkpoints, they count at once.
 
+use super::batches::pick;
 use super::keyed::{put_bytes, take_bytes, take_u32};
+use super::row_format::RowFormat;
 use super::{Operator, Scope};
 use crate::error::{Context, Error, Result};
 use crate::expr::{EvalContext, Program};
@@ -12,9 +14,7 @@ use crate::state::Store;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
-use arrow_row::{RowConverter, SortField};
 use arrow_schema::SchemaRef;
-use arrow_select::take::take;
 use ef_proto::checkpoint::Contents;
 use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
@@ -48,10 +48,10 @@ pub struct SharedJoin {
     /// Rows by primary key, both in Arrow's row format.
     rows: BTreeMap<Box<[u8]>, Box<[u8]>>,
     bytes: usize,
-    keys: RowConverter,
-    values: RowConverter,
+    keys: RowFormat,
+    values: RowFormat,
     /// By the columns of the join's equal pairs; the left ones have the same types.
-    equal: RowConverter,
+    equal: RowFormat,
     primary: Vec<usize>,
     /// Rows without a primary key have their number as key, so that all stay. None of them is taken back.
     next_number: u64,
@@ -76,8 +76,8 @@ impl SharedJoin {
     ) -> Result<SharedJoin> {
         let right = Schema::new(right.fields[..right.len() - 1].to_vec());
         let converter = |columns: &mut dyn Iterator<Item = usize>| {
-            let fields = columns.map(|column| SortField::new(right.fields[column].ty.to_arrow())).collect();
-            RowConverter::new(fields).invalid(|| "rows with these columns cannot be kept".into())
+            RowFormat::of(columns.map(|column| &right.fields[column]))
+                .invalid(|| "rows with these columns cannot be kept".into())
         };
         let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
         Ok(SharedJoin {
@@ -107,10 +107,10 @@ impl SharedJoin {
             true => None,
             false => {
                 let key: Vec<ArrayRef> = self.primary.iter().map(|column| batch.column(*column).clone()).collect();
-                Some(self.keys.convert_columns(&key).internal(|| "encoding keys".into())?)
+                Some(self.keys.encode(&key, "encoding keys")?)
             }
         };
-        let rows = self.values.convert_columns(&batch.columns()[..width]).internal(|| "encoding rows".into())?;
+        let rows = self.values.encode(&batch.columns()[..width], "encoding rows")?;
         let kinds = batch.column(width).as_primitive::<Int8Type>().values();
         for (row, kind) in kinds.iter().enumerate() {
             let value = match RowKind::from_i8(*kind) {
@@ -153,13 +153,11 @@ impl SharedJoin {
     }
 
     fn make_table(&mut self) -> Result<()> {
-        let parser = self.values.parser();
-        let rows = self.rows.values().map(|row| parser.parse(row));
-        let columns = self.values.convert_rows(rows).corrupt(|| "rows of a shared table in the state".into())?;
+        let columns = self.values.decode(self.rows.values().map(|row| &**row), "rows of a shared table")?;
         let mut places: HashMap<Box<[u8]>, Vec<u32>> = HashMap::new();
         if !self.plan.keys.is_empty() {
             let equal: Vec<ArrayRef> = self.plan.keys.iter().map(|(_, right)| columns[*right].clone()).collect();
-            let keys = self.equal.convert_columns(&equal).internal(|| "encoding keys".into())?;
+            let keys = self.equal.encode(&equal, "encoding keys")?;
             for row in (0..keys.num_rows()).filter(|row| equal.iter().all(|column| column.is_valid(*row))) {
                 places.entry(keys.row(row).as_ref().into()).or_default().push(row as u32);
             }
@@ -178,7 +176,7 @@ impl SharedJoin {
         let equal: Vec<ArrayRef> = self.plan.keys.iter().map(|(left, _)| batch.column(*left).clone()).collect();
         let keys = match equal.is_empty() {
             true => None,
-            false => Some(self.equal.convert_columns(&equal).internal(|| "encoding keys".into())?),
+            false => Some(self.equal.encode(&equal, "encoding keys")?),
         };
         let candidates = |row: usize| match &keys {
             None => all.as_slice(),
@@ -210,15 +208,10 @@ impl SharedJoin {
         }
         let alone =
             UInt32Array::from_iter_values((0..batch.num_rows() as u32).filter(|row| !has_partner[*row as usize]));
-        let mut columns = picked(batch.columns(), &alone)?;
+        let mut columns = pick(batch.columns(), &alone, "picking rows")?;
         columns.extend(table.iter().map(|column| new_null_array(column.data_type(), alone.len())));
-        let batch = RecordBatch::try_new(self.output.clone(), columns);
-        scope.out.emit(batch.internal(|| "output of a join with a shared table".into())?)
+        scope.emit(&self.output, columns, "output of a join with a shared table")
     }
-}
-
-fn picked(columns: &[ArrayRef], rows: &UInt32Array) -> Result<Vec<ArrayRef>> {
-    columns.iter().map(|column| take(column, rows, None).internal(|| "picking rows".into())).collect()
 }
 
 /// Pairs of a row of the batch and one of the table leave if they fulfil the filter.
@@ -235,8 +228,8 @@ fn emit(
         return Ok(());
     }
     let (left, right) = (UInt32Array::from(left), UInt32Array::from(right));
-    let mut columns = picked(batch.columns(), &left)?;
-    columns.extend(picked(table, &right)?);
+    let mut columns = pick(batch.columns(), &left, "picking rows")?;
+    columns.extend(pick(table, &right, "picking rows")?);
     let mut fits: Vec<u32> = (0..left.len() as u32).collect();
     if let Some(filter) = filter {
         let passes = filter.evaluate_columns(&columns, left.len(), &EvalContext::at(scope.now_ms))?;
@@ -245,10 +238,9 @@ fn emit(
     }
     fits.iter().for_each(|at| has_partner[left.value(*at as usize) as usize] = true);
     if fits.len() < left.len() {
-        columns = picked(&columns, &UInt32Array::from(fits))?;
+        columns = pick(&columns, &UInt32Array::from(fits), "picking rows")?;
     }
-    let batch = RecordBatch::try_new(output.clone(), columns);
-    scope.out.emit(batch.internal(|| "output of a join with a shared table".into())?)
+    scope.emit(output, columns, "output of a join with a shared table")
 }
 
 impl Operator for SharedJoin {

@@ -1,26 +1,21 @@
 //! `FOR SYSTEM_TIME AS OF`: each left row with the version of its key that was there at its time. A row waits until event time
 //! has passed it, or has settled there; a version stays until a newer one has taken its place for all rows to come.
 
+use super::batches::{pick, spread};
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
+use super::row_format::RowFormat;
+use super::state::AnyState;
 use super::window_assign::times_ms;
-use super::{Operator, Scope, key_types};
-use crate::error::{Context, Error, Result};
+use super::{Operator, Scope, Untimely, key_types};
+use crate::error::{Context, Result};
 use crate::expr::{EvalContext, Program};
 use crate::keys::Selection;
-use crate::state::Store;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
-use arrow_row::{RowConverter, SortField};
 use arrow_schema::SchemaRef;
-use arrow_select::take::take;
-use ef_proto::checkpoint::Contents;
 use ef_proto::plan;
-use ef_proto::rpc::LateRow;
 use ef_proto::schema::{RowKind, Schema};
-
-/// Version of the blob.
-const VERSION: u8 = 1;
 
 /// The time of a deletion that has none of its own, as by a record without a value: that of the newest version.
 const NEWEST: i64 = i64::MAX;
@@ -37,6 +32,8 @@ struct Rows {
 }
 
 impl Entry for Rows {
+    const OWNER: &'static str = "a temporal join";
+
     fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.waiting.len() as u32).to_le_bytes());
         for (time_ms, row) in &self.waiting {
@@ -105,13 +102,11 @@ pub struct TemporalJoin {
     output: SchemaRef,
     rows: Keyed<Rows>,
     /// The row formats of the left input and of the right one, without `_op`.
-    converters: [RowConverter; 2],
+    converters: [RowFormat; 2],
     filter: Option<Program>,
     watermark: i64,
-    /// Left rows whose versions may have left before they came.
-    late: u64,
-    first_late: Option<LateRow>,
-    null_times: u64,
+    /// Late rows are left rows whose versions may have left before they came.
+    untimely: Untimely,
 }
 
 impl TemporalJoin {
@@ -124,10 +119,8 @@ impl TemporalJoin {
     ) -> Result<TemporalJoin> {
         let keys: Vec<usize> = plan.keys.iter().map(|(left, _)| *left).collect();
         let right = Schema::new(right.fields[..right.len() - 1].to_vec());
-        let converter = |schema: &Schema| {
-            let fields = schema.fields.iter().map(|field| SortField::new(field.ty.to_arrow())).collect();
-            RowConverter::new(fields).invalid(|| "rows with these columns cannot be kept".into())
-        };
+        let converter =
+            |schema: &Schema| RowFormat::of(&schema.fields).invalid(|| "rows with these columns cannot be kept".into());
         let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
         Ok(TemporalJoin {
             output: output.to_arrow(),
@@ -136,20 +129,13 @@ impl TemporalJoin {
             filter: plan.filter.as_ref().map(|filter| Program::compile(filter, &both)).transpose()?,
             plan: plan.clone(),
             watermark: i64::MIN,
-            late: 0,
-            first_late: None,
-            null_times: 0,
+            untimely: Untimely::default(),
         })
     }
 
     /// Rows up to this time leave. No older ones follow, but late ones.
     fn leave(&mut self, until_ms: i64, scope: &mut Scope<'_>) -> Result<()> {
-        loop {
-            let due = self.rows.due(until_ms, scope.store)?;
-            if due.is_empty() {
-                self.rows.settle();
-                return Ok(());
-            }
+        while let Some(due) = self.rows.due(until_ms, scope.store)? {
             let mut leaving = Vec::new();
             for id in due {
                 self.rows.change(id, |rows| {
@@ -165,6 +151,7 @@ impl TemporalJoin {
             self.rows.settle();
             self.emit(leaving, scope)?;
         }
+        Ok(())
     }
 
     /// Rows that leave with their versions.
@@ -173,26 +160,13 @@ impl TemporalJoin {
             return Ok(());
         }
         leaving.sort_by_key(|(time_ms, ..)| *time_ms);
-        let decode = |side: usize, rows: &mut dyn Iterator<Item = &Box<[u8]>>| {
-            let parser = self.converters[side].parser();
-            let rows = rows.map(|row| parser.parse(row));
-            self.converters[side].convert_rows(rows).corrupt(|| "rows of a temporal join in the state".into())
-        };
-        let mut columns = decode(0, &mut leaving.iter().map(|(_, row, _)| row))?;
-        let versions = decode(1, &mut leaving.iter().filter_map(|(.., version)| version.as_ref()))?;
-        let mut count = 0;
-        let place = |(.., version): &Leaving| {
-            count += u32::from(version.is_some());
-            version.as_ref().map(|_| count - 1)
-        };
-        let mut places: UInt32Array = leaving.iter().map(place).collect();
-        let pick = |places: &UInt32Array| -> Result<Vec<ArrayRef>> {
-            let pick = |column: &ArrayRef| take(column, places, None).internal(|| "versions of rows".into());
-            versions.iter().map(pick).collect()
-        };
+        let ([left, right], what) = (&self.converters, "rows of a temporal join");
+        let mut columns = left.decode(leaving.iter().map(|(_, row, _)| &**row), what)?;
+        let versions = right.decode(leaving.iter().filter_map(|(.., version)| version.as_deref()), what)?;
+        let mut places = spread(leaving.iter().map(|(.., version)| version.is_some()));
         if let Some(filter) = &mut self.filter {
             let mut both = columns.clone();
-            both.extend(pick(&places)?);
+            both.extend(pick(&versions, &places, "versions of rows")?);
             let fits = filter.evaluate_columns(&both, leaving.len(), &EvalContext::at(scope.now_ms))?;
             let fits = fits.as_boolean();
             let fits = |row: usize| fits.is_valid(row) && fits.value(row);
@@ -200,14 +174,11 @@ impl TemporalJoin {
         }
         if !self.plan.outer && places.null_count() > 0 {
             let there = (0..places.len() as u32).filter(|row| places.is_valid(*row as usize));
-            let there = UInt32Array::from_iter_values(there);
-            let pick = |column: &ArrayRef| take(column, &there, None).internal(|| "rows with a version".into());
-            columns = columns.iter().map(pick).collect::<Result<_>>()?;
+            columns = pick(&columns, &UInt32Array::from_iter_values(there), "rows with a version")?;
             places = places.iter().flatten().map(Some).collect();
         }
-        columns.extend(pick(&places)?);
-        let batch = RecordBatch::try_new(self.output.clone(), columns);
-        scope.out.emit(batch.internal(|| "output of a temporal join".into())?)
+        columns.extend(pick(&versions, &places, "versions of rows")?);
+        scope.emit(&self.output, columns, "output of a temporal join")
     }
 }
 
@@ -226,10 +197,9 @@ impl Operator for TemporalJoin {
                 times.iter_mut().zip(kinds).filter(|(time, kind)| time.is_none() && **kind == RowKind::Delete as i8);
             timeless.for_each(|(time, _)| *time = Some(NEWEST));
         }
-        self.null_times += times.iter().filter(|time| time.is_none()).count() as u64;
+        self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;
         for time_ms in times.iter().flatten().filter(|time_ms| input == 0 && **time_ms <= self.watermark) {
-            self.late += 1;
-            self.first_late.get_or_insert(LateRow { window_end_ms: *time_ms, event_time_ms: self.watermark });
+            self.untimely.count_late(1, *time_ms, self.watermark);
         }
         let keys: Vec<ArrayRef> = keys.iter().map(|key| batch.column(*key).clone()).collect();
         let has_key = |row: usize| keys.iter().all(|key| key.is_valid(row));
@@ -238,8 +208,7 @@ impl Operator for TemporalJoin {
             .collect();
         let ids = self.rows.find(&keys, Selection::Some(&there), scope.store)?;
         let width = batch.num_columns() - input;
-        let encoded = self.converters[input].convert_columns(&batch.columns()[..width]);
-        let encoded = encoded.internal(|| "encoding rows".into())?;
+        let encoded = self.converters[input].encode(&batch.columns()[..width], "encoding rows")?;
         let kinds = (input == 1).then(|| batch.column(width).as_primitive::<Int8Type>().values());
         for (row, id) in there.iter().zip(ids) {
             let row = *row as usize;
@@ -293,48 +262,16 @@ impl Operator for TemporalJoin {
         self.leave(time, scope)
     }
 
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
-        self.rows.on_clock(scope.now_ms, scope.store)
+    fn keyed(&self) -> Option<&dyn AnyState> {
+        Some(&self.rows)
     }
 
-    fn clocked(&self) -> bool {
-        self.rows.clocked()
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+        Some(&mut self.rows)
     }
 
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
-        self.rows.write(store)?;
-        Ok(vec![VERSION])
-    }
-
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
-        if blobs.iter().any(|blob| blob.as_slice() != [VERSION]) {
-            return Err(Error::corrupt("the state of a temporal join has an unknown form"));
-        }
-        self.rows.restore(store, blobs.is_empty())
-    }
-
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
-        self.rows.spill(store)
-    }
-
-    fn contents(&self) -> Option<Contents> {
-        Some(self.rows.contents())
-    }
-
-    fn memory_bytes(&self) -> usize {
-        self.rows.memory_bytes()
-    }
-
-    fn late_rows(&self) -> u64 {
-        self.late
-    }
-
-    fn first_late(&self) -> Option<LateRow> {
-        self.first_late
-    }
-
-    fn null_time_rows(&self) -> u64 {
-        self.null_times
+    fn untimely(&self) -> Untimely {
+        self.untimely
     }
 }
 

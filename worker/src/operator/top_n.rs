@@ -8,27 +8,21 @@
 //! first again, unless its events may come more than once: then a key has one row, the last. State: key group u16 BE, the key's
 //! bytes → last update i64, then for each row the length of its order u32, its own u32, both in Arrow's row format.
 
-use super::state::{KeyedState, Keys, Values};
+use super::batches::take_retractions;
+use super::row_format::RowFormat;
+use super::state::{AnyState, KeyedState, Keys, Values};
 use super::{Operator, Scope, key_types};
-use crate::error::{Code, Context, Error, Result};
+use crate::error::{Context, Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::Selection;
-use crate::state::Store;
-use arrow_array::cast::AsArray;
-use arrow_array::types::Int8Type;
 use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch};
-use arrow_row::{RowConverter, SortField};
-use arrow_schema::{SchemaRef, SortOptions};
+use arrow_schema::SchemaRef;
 use bytes::Buf;
-use ef_proto::checkpoint::Contents;
 use ef_proto::plan::{self, Time};
 use ef_proto::schema::{RowKind, Schema};
 use foldhash::fast::RandomState;
 use std::collections::HashSet;
 use std::sync::Arc;
-
-/// Version of the blob.
-const VERSION: u8 = 1;
 
 /// Bytes that a row takes beside its own.
 const OVERHEAD: usize = 56;
@@ -57,6 +51,8 @@ struct Ranked {
 }
 
 impl Values for Ranked {
+    const OWNER: &'static str = "a Top-N";
+
     fn resize(&mut self, slots: usize) {
         self.rows.resize_with(slots, Vec::new);
     }
@@ -112,24 +108,20 @@ pub struct TopN {
     limit: usize,
     output: SchemaRef,
     state: KeyedState<Ranked>,
-    orders: RowConverter,
-    rows: RowConverter,
+    orders: RowFormat,
+    rows: RowFormat,
 }
 
 impl TopN {
     pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<TopN> {
-        let converter = |fields| RowConverter::new(fields).invalid(|| "these columns have no order".into());
-        let order = |order: &plan::Order| {
-            let options = SortOptions { descending: order.descending, nulls_first: order.nulls_first };
-            SortField::new_with_options(input.fields[order.column].ty.to_arrow(), options)
-        };
+        let cannot = || "these columns have no order".to_string();
         let columns = input.len() - usize::from(plan.retracting);
         Ok(TopN {
             limit: usize::try_from(plan.limit).unwrap_or(usize::MAX),
             output: output.to_arrow(),
             state: KeyedState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
-            orders: converter(plan.order.iter().map(order).collect())?,
-            rows: converter(input.fields[..columns].iter().map(|field| SortField::new(field.ty.to_arrow())).collect())?,
+            orders: RowFormat::ordered(&plan.order, input).invalid(cannot)?,
+            rows: RowFormat::of(&input.fields[..columns]).invalid(cannot)?,
             plan: plan.clone(),
         })
     }
@@ -208,16 +200,13 @@ impl TopN {
     }
 
     fn emit(&self, changes: &[Change], scope: &mut Scope<'_>) -> Result<()> {
-        let parser = self.rows.parser();
         for piece in changes.chunks(BATCH_ROWS) {
-            let rows = piece.iter().map(|change| parser.parse(change.entry.row()));
-            let mut columns = self.rows.convert_rows(rows).corrupt(|| "rows of a Top-N in the state".into())?;
+            let mut columns = self.rows.decode(piece.iter().map(|change| change.entry.row()), "rows of a Top-N")?;
             if self.plan.numbered {
                 columns.push(Arc::new(Int64Array::from_iter_values(piece.iter().map(|change| change.number))));
             }
             columns.push(Arc::new(Int8Array::from_iter_values(piece.iter().map(|change| change.kind as i8))));
-            let batch = RecordBatch::try_new(self.output.clone(), columns);
-            scope.out.emit(batch.internal(|| "output of a Top-N".into())?)?;
+            scope.emit(&self.output, columns, "output of a Top-N")?;
         }
         Ok(())
     }
@@ -229,23 +218,12 @@ impl Operator for TopN {
             return Ok(());
         }
         self.state.tick(scope.now_ms);
-        let kinds = match self.plan.retracting {
-            true => Some(batch.remove_column(batch.num_columns() - 1)),
-            false => None,
-        };
-        let kinds = kinds.as_ref().map(|kinds| kinds.as_primitive_opt::<Int8Type>().map(|kinds| kinds.values()));
-        if kinds == Some(None) {
-            return Err(Error::new(Code::Internal, "a changelog without its `_op` column"));
-        }
-        let retracts = |row: usize| {
-            let kind = kinds.flatten().and_then(|kinds| RowKind::from_i8(kinds[row]));
-            kind.is_some_and(RowKind::retracts)
-        };
+        let retracts = take_retractions(&mut batch, self.plan.retracting)?;
         let columns: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         let slots = self.state.find(&columns, Selection::All(batch.num_rows()), scope.store)?;
         let by: Vec<ArrayRef> = self.plan.order.iter().map(|order| batch.column(order.column).clone()).collect();
-        let orders = self.orders.convert_columns(&by).internal(|| "encoding an order".into())?;
-        let rows = self.rows.convert_columns(batch.columns()).internal(|| "encoding rows".into())?;
+        let orders = self.orders.encode(&by, "encoding an order")?;
+        let rows = self.rows.encode(batch.columns(), "encoding rows")?;
         // Keys whose rows have changed, with what was first before.
         let mut touched: Vec<(u32, Vec<Arc<Entry>>)> = Vec::new();
         let mut known: HashSet<u32, RandomState> = HashSet::default();
@@ -254,7 +232,7 @@ impl Operator for TopN {
             let (order, row) = (order.as_ref(), row.as_ref());
             let held = &self.state.values.rows[slot as usize];
             let place = self.place(held, order);
-            let found = match retracts(at) {
+            let found = match retracts[at] {
                 false if !self.plan.retracting && self.plan.strict && held.len() >= self.limit => {
                     return Err(self.too_many());
                 }
@@ -298,36 +276,12 @@ impl Operator for TopN {
         Ok(())
     }
 
-    fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
-        self.state.on_clock(scope.now_ms, scope.store)
+    fn keyed(&self) -> Option<&dyn AnyState> {
+        Some(&self.state)
     }
 
-    fn clocked(&self) -> bool {
-        self.state.clocked()
-    }
-
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
-        self.state.write(store)?;
-        Ok(vec![VERSION])
-    }
-
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
-        if blobs.iter().any(|blob| blob != &[VERSION]) {
-            return Err(Error::corrupt("the state of a Top-N has an unknown form"));
-        }
-        self.state.restore(store, blobs.is_empty())
-    }
-
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
-        self.state.spill(store)
-    }
-
-    fn contents(&self) -> Option<Contents> {
-        Some(self.state.contents())
-    }
-
-    fn memory_bytes(&self) -> usize {
-        self.state.memory_bytes()
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+        Some(&mut self.state)
     }
 }
 

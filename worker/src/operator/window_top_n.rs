@@ -2,24 +2,20 @@
 //! are forgotten.
 
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
+use super::row_format::RowFormat;
+use super::state::AnyState;
 use super::window_assign::times_ms;
-use super::{Operator, Scope, key_types};
+use super::{Operator, Scope, Untimely, key_types};
 use crate::error::{Code, Context, Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::Selection;
-use crate::state::Store;
 use crate::time::Wall;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
-use arrow_row::{RowConverter, SortField};
-use arrow_schema::{SchemaRef, SortOptions};
+use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::Contents;
 use ef_proto::plan;
-use ef_proto::rpc::LateRow;
 use ef_proto::schema::Schema;
 use std::sync::Arc;
-
-/// Version of the blob.
-const VERSION: u8 = 1;
 
 /// Bytes that a row takes beside its own.
 const OVERHEAD: usize = 48;
@@ -33,6 +29,8 @@ struct First {
 }
 
 impl Entry for First {
+    const OWNER: &'static str = "the first rows of windows";
+
     fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.due_ms.to_le_bytes());
         out.extend_from_slice(&(self.rows.len() as u32).to_le_bytes());
@@ -69,45 +67,36 @@ pub struct WindowTopN {
     end: usize,
     wall: Wall,
     first: Keyed<First>,
-    order: RowConverter,
-    rows: RowConverter,
+    order: RowFormat,
+    rows: RowFormat,
     watermark: i64,
-    late: u64,
-    first_late: Option<LateRow>,
+    untimely: Untimely,
 }
 
 impl WindowTopN {
     pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<WindowTopN> {
         let end = plan.window_end.ok_or_else(|| Error::new(Code::Internal, "the first rows of no window"))?;
-        let by = plan.order.iter().map(|by| {
-            let options = SortOptions { descending: by.descending, nulls_first: by.nulls_first };
-            SortField::new_with_options(input.fields[by.column].ty.to_arrow(), options)
-        });
-        let all = input.fields.iter().map(|field| SortField::new(field.ty.to_arrow()));
         Ok(WindowTopN {
             output: output.to_arrow(),
             end,
             wall: Wall::of(plan.zone.as_deref())?,
             first: Keyed::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
-            order: RowConverter::new(by.collect()).invalid(|| "rows cannot be sorted by these columns".into())?,
-            rows: RowConverter::new(all.collect()).invalid(|| "rows with these columns cannot be kept".into())?,
+            order: RowFormat::ordered(&plan.order, input)
+                .invalid(|| "rows cannot be sorted by these columns".into())?,
+            rows: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot be kept".into())?,
             plan: plan.clone(),
             watermark: i64::MIN,
-            late: 0,
-            first_late: None,
+            untimely: Untimely::default(),
         })
     }
 
     fn emit(&self, rows: &[(i64, Box<[u8]>)], scope: &mut Scope<'_>) -> Result<()> {
-        let parser = self.rows.parser();
         for rows in rows.chunks(BATCH_ROWS) {
-            let columns = self.rows.convert_rows(rows.iter().map(|(_, row)| parser.parse(row)));
-            let mut columns = columns.corrupt(|| "rows of windows in the state".into())?;
+            let mut columns = self.rows.decode(rows.iter().map(|(_, row)| &**row), "rows of windows")?;
             if self.plan.numbered {
                 columns.push(Arc::new(Int64Array::from_iter_values(rows.iter().map(|(number, _)| *number))));
             }
-            let batch = RecordBatch::try_new(self.output.clone(), columns);
-            scope.out.emit(batch.internal(|| "the first rows of windows".into())?)?;
+            scope.emit(&self.output, columns, "the first rows of windows")?;
         }
         Ok(())
     }
@@ -119,8 +108,8 @@ impl Operator for WindowTopN {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(column).collect();
         let by: Vec<ArrayRef> = self.plan.order.iter().map(|by| column(&by.column)).collect();
         let ids = self.first.find(&keys, Selection::All(batch.num_rows()), scope.store)?;
-        let places = self.order.convert_columns(&by).internal(|| "the order of rows".into())?;
-        let rows = self.rows.convert_columns(batch.columns()).internal(|| "encoding rows".into())?;
+        let places = self.order.encode(&by, "the order of rows")?;
+        let rows = self.rows.encode(batch.columns(), "encoding rows")?;
         let mut ends = Vec::new();
         times_ms(batch.column(self.end), &mut ends)?;
         let limit = self.plan.limit as usize;
@@ -129,8 +118,7 @@ impl Operator for WindowTopN {
             let due_ms = self.wall.instant(end).saturating_sub(1);
             if due_ms <= self.watermark {
                 // The rows of this window have left.
-                self.late += 1;
-                self.first_late.get_or_insert(LateRow { window_end_ms: due_ms + 1, event_time_ms: self.watermark });
+                self.untimely.count_late(1, due_ms + 1, self.watermark);
                 continue;
             }
             let place = places.row(row);
@@ -156,12 +144,7 @@ impl Operator for WindowTopN {
 
     fn on_watermark(&mut self, watermark: i64, scope: &mut Scope<'_>) -> Result<()> {
         self.watermark = self.watermark.max(watermark);
-        loop {
-            let due = self.first.due(watermark, scope.store)?;
-            if due.is_empty() {
-                self.first.settle();
-                return Ok(());
-            }
+        while let Some(due) = self.first.due(watermark, scope.store)? {
             let mut leaving = Vec::new();
             for id in due {
                 let rows = self.first.change(id, |first| std::mem::take(&mut first.rows));
@@ -171,22 +154,15 @@ impl Operator for WindowTopN {
             self.first.settle();
             self.emit(&leaving, scope)?;
         }
+        Ok(())
     }
 
-    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
-        self.first.write(store)?;
-        Ok(vec![VERSION])
+    fn keyed(&self) -> Option<&dyn AnyState> {
+        Some(&self.first)
     }
 
-    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
-        if blobs.iter().any(|blob| blob.as_slice() != [VERSION]) {
-            return Err(Error::corrupt("the state of the first rows of windows has an unknown form"));
-        }
-        self.first.restore(store, blobs.is_empty())
-    }
-
-    fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
-        self.first.spill(store)
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+        Some(&mut self.first)
     }
 
     fn contents(&self) -> Option<Contents> {
@@ -195,16 +171,8 @@ impl Operator for WindowTopN {
         Some(Contents { windows: keys, at_least, ..Contents::default() })
     }
 
-    fn memory_bytes(&self) -> usize {
-        self.first.memory_bytes()
-    }
-
-    fn late_rows(&self) -> u64 {
-        self.late
-    }
-
-    fn first_late(&self) -> Option<LateRow> {
-        self.first_late
+    fn untimely(&self) -> Untimely {
+        self.untimely
     }
 }
 
@@ -273,7 +241,7 @@ mod tests {
         top.on_watermark(19, &mut world.scope()).expect("left");
         let expected = [[1, 10, 5, 1], [1, 20, 1, 1]].map(|row| row.map(Value::Int).to_vec());
         assert_eq!(rows_of(&world.sink.main), expected);
-        assert_eq!((top.late_rows(), top.first_late().map(|late| late.window_end_ms)), (1, Some(10)));
+        assert_eq!((top.untimely().late_rows, top.untimely().first_late.map(|late| late.window_end_ms)), (1, Some(10)));
     }
 
     #[test]

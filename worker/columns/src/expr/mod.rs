@@ -21,10 +21,11 @@ mod tests;
 mod value;
 
 pub use calc::CalcProgram;
+pub use logic::known_as;
 
 use crate::error::Result;
 use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch};
+use arrow_array::{ArrayRef, BooleanArray, RecordBatch};
 use arrow_buffer::BooleanBuffer;
 use ef_proto::expr::Expr;
 use ef_proto::schema::{DataType, Schema};
@@ -82,20 +83,7 @@ impl Program {
         let array = array.as_boolean_opt().ok_or_else(|| {
             crate::error::Error::invalid(format!("a filter must be BOOLEAN, this one is {}", self.ty))
         })?;
-        Ok(match array.nulls() {
-            None => array.clone(),
-            Some(nulls) => BooleanArray::new(array.values() & nulls.inner(), None),
-        })
-    }
-
-    /// The value if it is the same for every row.
-    pub fn constant(&self) -> Option<ArrayRef> {
-        self.node.constant().cloned()
-    }
-
-    /// The index if the expression is a bare column.
-    pub fn column(&self) -> Option<usize> {
-        self.node.column()
+        Ok(BooleanArray::new(known_as(array, true), None))
     }
 }
 

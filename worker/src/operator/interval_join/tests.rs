@@ -6,6 +6,7 @@ use crate::operator::testing::{Value, World, restart, rows_of, sorted};
 use crate::state::Kind;
 use arrow_array::{Int64Array, TimestampMillisecondArray};
 use ef_proto::expr::{BinaryOp, Expr};
+use ef_proto::rpc::LateRow;
 use ef_proto::schema::{DataType, Field, Unit};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -164,7 +165,7 @@ fn more_rows_than_memory_has_leave_in_pieces() {
         join.on_batch(0, batch(&some.collect::<Vec<_>>()), &mut world.scope()).expect("taken");
         join.spill(&mut world.store).expect("spilled");
     }
-    assert_eq!(join.rows.due(i64::MAX, &mut world.store).expect("read").len(), BATCH_ROWS);
+    assert_eq!(join.rows.due(i64::MAX, &mut world.store).expect("read").map(|due| due.len()), Some(BATCH_ROWS));
     join.on_watermark(i64::MAX, &mut world.scope()).expect("the end");
     assert_eq!(world.sink.main.iter().map(RecordBatch::num_rows).sum::<usize>() as i64, keys);
 }
@@ -179,8 +180,8 @@ fn row_behind_event_time_still_meets_who_is_there_and_is_counted() {
     join.on_watermark(105, &mut world.scope()).expect("it goes on");
     for (time, late) in [(106, 0), (105, 1), (90, 2)] {
         join.on_batch(0, row(time), &mut world.scope()).expect("taken");
-        assert_eq!(join.late_rows(), late, "{time}");
+        assert_eq!(join.untimely().late_rows, late, "{time}");
     }
     assert_eq!(rows_of(&world.sink.main).len(), 2, "the row at 100 is there until 110");
-    assert_eq!(join.first_late(), Some(LateRow { window_end_ms: 105, event_time_ms: 105 }));
+    assert_eq!(join.untimely().first_late, Some(LateRow { window_end_ms: 105, event_time_ms: 105 }));
 }

@@ -3,12 +3,14 @@
 use super::apart::{Judge, Run, Sums};
 use super::rows::{Columns, Path, Row, Rows};
 use crate::error::{Context, Result};
-use crate::expr::{EvalContext, Program};
+use crate::expr::{EvalContext, Program, known_as};
 use crate::keys::Selection;
 use crate::operator::accumulate::Accumulators;
+use crate::operator::batches::pick;
 use crate::operator::keyed::put_bytes;
+use crate::operator::row_format::RowFormat;
 use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch, UInt32Array, new_null_array};
+use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
 use arrow_buffer::BooleanBuffer;
 use arrow_row::{RowConverter, SortField};
 use arrow_select::concat::concat;
@@ -24,7 +26,7 @@ pub struct Items {
     items: Vec<Item>,
     /// One NULL for each.
     nulls: Vec<ArrayRef>,
-    converter: RowConverter,
+    converter: RowFormat,
     /// The aggregates among the items, in their order.
     aggregates: Vec<Aggregate>,
     conditions: Vec<Condition>,
@@ -61,7 +63,6 @@ type Next = Option<usize>;
 
 impl Items {
     pub fn new(pattern: &Match, input: &Schema) -> Result<Items> {
-        let fields = input.fields.iter().map(|field| SortField::new(field.ty.to_arrow())).collect();
         let types = pattern.items.iter().filter_map(|item| item.ty(input));
         let schema = Schema::new(types.map(|ty| Field::new("item", ty, true)).collect());
         let read = |expr: &Expr| {
@@ -105,7 +106,7 @@ impl Items {
         Ok(Items {
             items: pattern.items.clone(),
             nulls: schema.fields.iter().map(|field| new_null_array(&field.ty.to_arrow(), 1)).collect(),
-            converter: RowConverter::new(fields).invalid(|| "rows with these columns cannot be kept".into())?,
+            converter: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot be kept".into())?,
             aggregates,
             conditions,
             looked_at,
@@ -135,7 +136,7 @@ impl Items {
         let evaluate = |condition: &mut Condition| match condition {
             Condition::Row(program) => {
                 let fits = program.evaluate_columns(&columns, rows, &EvalContext::at(now_ms))?;
-                Ok(Answer::Rows(are_true(fits.as_boolean())))
+                Ok(Answer::Rows(known_as(fits.as_boolean(), true)))
             }
             Condition::Always => Ok(Answer::Always),
             Condition::Run(..) => Ok(Answer::Unknown),
@@ -153,18 +154,16 @@ impl Items {
 
     /// Rows as bytes.
     pub fn encode(&self, batch: &RecordBatch) -> Result<arrow_row::Rows> {
-        self.converter.convert_columns(batch.columns()).internal(|| "encoding rows".into())
+        self.converter.encode(batch.columns(), "encoding rows")
     }
 
     fn decode<'a>(&self, rows: impl Iterator<Item = &'a Row>) -> Result<Vec<ArrayRef>> {
-        let parser = self.converter.parser();
-        let rows = rows.map(|row| parser.parse(&row.bytes));
-        self.converter.convert_rows(rows).corrupt(|| "rows of a pattern in the state".into())
+        self.converter.decode(rows.map(|row| &*row.bytes), "rows of a pattern")
     }
 
     /// The items that are asked for, with a value for each path, but for aggregates; one NULL for the others.
     fn picked(&self, wanted: &BTreeSet<usize>, rows: &mut Rows, paths: &[&Path], next: Next) -> Result<Vec<ArrayRef>> {
-        let pick = |rows: Range<u64>, kind: &Pick| match kind {
+        let row_of = |rows: Range<u64>, kind: &Pick| match kind {
             Pick::First(Picked { offset, .. }) => rows.start.checked_add(*offset).filter(|row| *row < rows.end),
             Pick::Last(Picked { offset, .. }) => (*offset < rows.end - rows.start).then(|| rows.end - 1 - offset),
             Pick::Aggregate(_) => None,
@@ -173,7 +172,8 @@ impl Items {
         for item in wanted {
             let Item { variable, kind } = &self.items[*item];
             if let Pick::First(Picked { column, .. }) | Pick::Last(Picked { column, .. }) = kind {
-                let from: Vec<Option<u64>> = paths.iter().map(|path| pick(path.rows(*variable, next), kind)).collect();
+                let from: Vec<Option<u64>> =
+                    paths.iter().map(|path| row_of(path.rows(*variable, next), kind)).collect();
                 picked.push((*item, *column, from));
             }
         }
@@ -340,14 +340,6 @@ impl Items {
     }
 }
 
-/// NULL is as good as FALSE.
-fn are_true(answers: &BooleanArray) -> BooleanBuffer {
-    match answers.nulls() {
-        Some(there) => answers.values() & there.inner(),
-        None => answers.values().clone(),
-    }
-}
-
 enum Answer {
     Always,
     Rows(BooleanBuffer),
@@ -447,9 +439,7 @@ impl Current<'_> {
             }
             if self.items.items[*item].variable.is_none_or(|of| of == variable) {
                 if columns.is_none() {
-                    let repeat =
-                        |column: &ArrayRef| take(column, &same, None).internal(|| "values of a pattern".into());
-                    columns = Some(self.batch.columns().iter().map(repeat).collect::<Result<Vec<ArrayRef>>>()?);
+                    columns = Some(pick(self.batch.columns(), &same, "values of a pattern")?);
                 }
                 let at = vec![0; runs.len()];
                 let columns = columns.as_deref().unwrap_or_default();
