@@ -136,9 +136,16 @@ impl fmt::Display for Counter {
 }
 
 /// A value for each counter.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "BTreeMap<String, u64>", into = "BTreeMap<String, u64>")]
 pub struct Counts([u64; Counter::ALL.len()]);
+
+// Arrays have a default only up to 32 elements.
+impl Default for Counts {
+    fn default() -> Counts {
+        Counts([0; Counter::ALL.len()])
+    }
+}
 
 impl Counts {
     /// Those that are not 0.

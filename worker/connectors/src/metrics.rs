@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 #[derive(Debug, Default)]
 pub struct OperatorMetrics {
     /// By [`Counter`]. Those of the task's time are in `time`.
-    counts: [AtomicU64; Counter::ALL.len()],
+    counts: AtomicCounts,
     pub first_late: OnceLock<LateRow>,
     /// The place of the first row that a source could not read, and what is wrong with it.
     pub first_error: OnceLock<String>,
@@ -41,6 +41,15 @@ pub struct OperatorMetrics {
     /// The operators below do not wait for the event time of this one until its next watermark.
     pub is_idle: AtomicBool,
     pub time: TaskClock,
+}
+
+#[derive(Debug)]
+struct AtomicCounts([AtomicU64; Counter::ALL.len()]);
+
+impl Default for AtomicCounts {
+    fn default() -> AtomicCounts {
+        AtomicCounts(Counter::ALL.map(|_| AtomicU64::new(0)))
+    }
 }
 
 /// Something that a source found out about its input and went on with: an encoding, a header. A person should know.
@@ -109,16 +118,16 @@ impl OperatorMetrics {
     }
 
     pub fn add(&self, counter: Counter, n: u64) {
-        self.counts[counter as usize].fetch_add(n, Ordering::Relaxed);
+        self.counts.0[counter as usize].fetch_add(n, Ordering::Relaxed);
     }
 
     /// For a counter whose sum is kept elsewhere.
     pub fn set(&self, counter: Counter, value: u64) {
-        self.counts[counter as usize].store(value, Ordering::Relaxed);
+        self.counts.0[counter as usize].store(value, Ordering::Relaxed);
     }
 
     pub fn get(&self, counter: Counter) -> u64 {
-        self.counts[counter as usize].load(Ordering::Relaxed)
+        self.counts.0[counter as usize].load(Ordering::Relaxed)
     }
 
     pub fn counts(&self) -> Counts {
