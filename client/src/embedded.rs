@@ -29,6 +29,7 @@ use ef_worker::agent::{Connection, Coordinator, Home, Host, Logs, Seen};
 use ef_worker::clock::Clock;
 use ef_worker::config::{self, Bugs};
 use ef_worker::connector::Bridges;
+use ef_worker::connector::sync::{lock, unpoisoned};
 use ef_worker::model::Inspector;
 pub use ef_worker::module::native;
 use ef_worker::resources;
@@ -37,7 +38,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -133,7 +134,7 @@ pub fn plan_with_models(
         };
         plan.earlier = Edition::EARLIER.into_iter().filter_map(in_edition).collect();
     }
-    let files = models.0.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let files = unpoisoned(models.0.into_inner());
     Ok((plan, Files { notices, ..files }))
 }
 
@@ -150,7 +151,7 @@ impl planner::ModelInspector for Models {
         options: &BTreeMap<String, String>,
     ) -> Result<Model, String> {
         let model = Inspector.inspect(path, inputs, outputs, options)?;
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).models.push((path.to_string(), model.clone()));
+        lock(&self.0).models.push((path.to_string(), model.clone()));
         Ok(model)
     }
 
@@ -159,7 +160,7 @@ impl planner::ModelInspector for Models {
             Some(bytes) => bytes,
             None => read(path, MODULE_BYTES_MAX)?,
         };
-        let mut files = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut files = lock(&self.0);
         files.modules.insert(planner::module_key(path), bytes.clone());
         Ok(bytes)
     }
@@ -167,7 +168,7 @@ impl planner::ModelInspector for Models {
     fn descriptor(&self, path: &str, message: &str) -> Result<String, String> {
         let bytes = read(path, protobuf::FILE_BYTES_MAX)?;
         let descriptor = protobuf::prune(&bytes, message)?;
-        let mut files = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut files = lock(&self.0);
         files.descriptors.insert(planner::descriptor_key(path, message), descriptor.clone());
         Ok(descriptor)
     }

@@ -2,7 +2,8 @@
 //! forward. After a step back (a gateway whose clock was wrong meets NTP) it runs at half speed until the wall clock
 //! has caught up, so that no checkpoint, scan or flush waits for an hour that comes a second time.
 
-use std::sync::{Mutex, PoisonError};
+use crate::connector::sync::lock;
+use std::sync::Mutex;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 pub struct Clock {
@@ -21,7 +22,7 @@ impl Clock {
 
     /// Milliseconds since the epoch.
     pub fn now_ms(&self) -> i64 {
-        let mut forward = self.forward.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut forward = lock(&self.forward);
         forward.step(self.started.elapsed().as_nanos() as i64, wall_ns()) / 1_000_000
     }
 

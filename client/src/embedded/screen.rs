@@ -12,11 +12,12 @@ use ef_proto::plan::Plan;
 use ef_proto::rpc::SubtaskLoad;
 use ef_worker::agent::Seen;
 use ef_worker::clock::Clock;
+use ef_worker::connector::sync::lock;
 use ef_worker::metrics::{Metered, Role};
 use ef_worker::resources;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 
 /// A running job says nothing of its bad and late rows before a source has read so many.
 const NOTICE_ROWS: u64 = 100;
@@ -38,8 +39,8 @@ impl Screen {
     }
 
     fn metered(&self) -> Vec<Metered> {
-        let regions = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        regions.values().flat_map(|region| region.lock().unwrap_or_else(PoisonError::into_inner).clone()).collect()
+        let regions = lock(&self.seen);
+        regions.values().flat_map(|region| lock(region).clone()).collect()
     }
 
     /// Tells what is new, and turns counters into rates.

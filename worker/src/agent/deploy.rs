@@ -6,6 +6,7 @@ use super::scratch::{self, scratch};
 use super::values::Values;
 use super::wiring::{Handle, Wiring, input_schemas, operator};
 use crate::config::{self, WorkerConfig};
+use crate::connector::sync::lock;
 use crate::connector::{self, Bridges, CommitPermit, Place, SinkRestore};
 use crate::error::{Code, Error, Result};
 use crate::exchange::{Channel, Exchange, Outlet, Partitioner, Registration};
@@ -29,8 +30,8 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, PoisonError};
 
 /// What a deployment works with.
 pub(super) struct Deployment {
@@ -280,7 +281,7 @@ impl<'a> Builder<'a> {
     fn positions(&self, id: OperatorId) -> Vec<Vec<u8>> {
         let mut blobs = self.blobs(id);
         if let Some(positions) = &self.with.config.bugs.skip_replay {
-            let positions = positions.lock().unwrap_or_else(PoisonError::into_inner);
+            let positions = lock(positions);
             for (index, blob) in (0..).zip(&mut blobs) {
                 let known = positions.get(&(self.with.id.job.clone(), SubtaskId { operator: id, index }));
                 *blob = known.unwrap_or(blob).clone();

@@ -16,6 +16,7 @@ use super::session::{self, Action, Session};
 use crate::clock::Clock;
 use crate::config::{Bugs, WorkerConfig};
 use crate::connector::Bridges;
+use crate::connector::sync::lock;
 use crate::error::{Code, Error, Result};
 use crate::exchange::Exchange;
 use crate::metrics::Metered;
@@ -27,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::mpsc::{self, OwnedPermit};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -388,7 +389,7 @@ impl<'a> Run<'a> {
         let then = std::mem::replace(&mut self.used, now);
         let elapsed_ms = now.1.saturating_sub(then.1).max(1) as f64;
         let subtasks = self.agents.iter().flat_map(|(id, agent)| {
-            let metered = agent.metered.lock().unwrap_or_else(PoisonError::into_inner);
+            let metered = lock(&agent.metered);
             metered.iter().map(|metered| metered.load(id)).collect::<Vec<_>>()
         });
         Load {
@@ -417,7 +418,7 @@ impl<'a> Run<'a> {
         });
         let (commands, metered) = (agent.commands, agent.metered);
         if let Some(seen) = &self.seen {
-            let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut seen = lock(seen);
             seen.insert((id.job.clone(), region), metered.clone());
         }
         self.agents.insert(id.clone(), Running { number, commands, metered });

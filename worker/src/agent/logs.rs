@@ -4,10 +4,11 @@
 //! Bounded by lines and bytes: while nobody takes them the oldest go, and are counted.
 
 use crate::clock::Clock;
+use crate::connector::sync::lock;
 use ef_proto::rpc::LogLine;
 use std::collections::VecDeque;
 use std::fmt::{self, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id};
 use tracing::{Event, Level, Subscriber};
@@ -58,7 +59,7 @@ impl Logs {
 
     /// What has gathered since the last call, and how many lines were lost meanwhile. None: nothing.
     pub fn take(&self) -> Option<(Vec<LogLine>, u64)> {
-        let mut buffer = self.buffer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buffer = lock(&self.buffer);
         let Buffer { lines, lost, .. } = std::mem::take(&mut *buffer);
         (lost > 0 || !lines.is_empty()).then(|| (lines.into(), lost))
     }
@@ -92,7 +93,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Logs {
             return;
         }
         let line = LogLine { at_ms: self.clock.now_ms(), level: level.to_string(), job, message: text.finish() };
-        self.buffer.lock().unwrap_or_else(PoisonError::into_inner).push(line);
+        lock(&self.buffer).push(line);
     }
 }
 

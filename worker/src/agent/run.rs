@@ -10,6 +10,7 @@ mod tests;
 use super::deploy::{Deployment, Failed, Started, deploy};
 use crate::config::WorkerConfig;
 use crate::connector::Bridges;
+use crate::connector::sync::lock;
 use crate::error::{Code, Error, Result};
 use crate::exchange::{Exchange, is_broken_channel};
 use crate::metrics::{Metered, Reporter};
@@ -23,7 +24,7 @@ use ef_proto::rpc::{Command, Deploy, Event, ObstacleKind};
 use ef_store::{Location, Options, Patience};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinHandle};
@@ -207,7 +208,7 @@ impl Agent {
     fn deployed(&mut self, deployed: std::result::Result<Deployed, Failed>) -> Vec<Event> {
         match deployed {
             Ok(job) => {
-                *self.metered.lock().unwrap_or_else(PoisonError::into_inner) = job.metered.clone();
+                *lock(&self.metered) = job.metered.clone();
                 self.stage = Stage::Deployed { job, uploads: Vec::new() };
                 vec![Event::Running]
             }

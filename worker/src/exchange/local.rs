@@ -5,13 +5,14 @@
 //! its size. Control messages bypass the credit, so that a full gate can still be cancelled; and the last of them closes
 //! the gate, so that no sender waits for a task that is cancelled. Frames from other workers come in by `inlet`.
 
+use crate::connector::sync::{lock, unpoisoned};
 use crate::error::Error;
 use crate::frame::Frame;
 use crate::metrics::waits;
 use ef_proto::counters::Counter;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -95,7 +96,7 @@ impl<C> State<C> {
 impl<C> Shared<C> {
     /// Ignores poisoning: when a task panics, its job has failed already, and the queues are still consistent.
     pub fn lock(&self) -> MutexGuard<'_, State<C>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Wakes the task: there is a frame or a message.
@@ -194,7 +195,7 @@ impl<C> Sender<C> {
             }
             queue.sender_waits = true;
             let writable = &self.shared.writable[self.channel];
-            state = waits(Counter::Blocked, || writable.wait(state)).unwrap_or_else(PoisonError::into_inner);
+            state = unpoisoned(waits(Counter::Blocked, || writable.wait(state)));
         }
     }
 
@@ -296,7 +297,7 @@ impl<C> Gate<C> {
             }
             state.receiver_waits = true;
             let waited_for = waits(Counter::Idle, || self.shared.readable.wait_timeout(state, timeout));
-            let (guard, result) = waited_for.unwrap_or_else(PoisonError::into_inner);
+            let (guard, result) = unpoisoned(waited_for);
             state = guard;
             state.receiver_waits = false;
             waited = result.timed_out();

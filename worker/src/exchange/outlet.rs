@@ -8,6 +8,7 @@
 use super::channel::SendError;
 use super::local::frame_bytes;
 use crate::codec::{Encoder, Payload};
+use crate::connector::sync::{lock, unpoisoned};
 use crate::error::Error;
 use crate::frame::{Barrier, Frame};
 use crate::metrics::waits;
@@ -16,7 +17,7 @@ use ef_proto::counters::Counter;
 use ef_proto::wire::generated::exchange::frame::Body;
 use ef_proto::wire::generated::exchange::{self as wire, Data, Nothing};
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
 use std::task::{Context, Poll, Waker};
 use tokio::sync::Notify;
 
@@ -106,7 +107,7 @@ impl Remote {
             self.data(batch.slice(0, half), bytes / rows * half)?;
             return self.data(batch.slice(half, rows - half), bytes / rows * (rows - half));
         }
-        let encoded = self.encoder.lock().unwrap_or_else(PoisonError::into_inner).encode(&batch);
+        let encoded = lock(&self.encoder).encode(&batch);
         let Payload { metadata, body } = encoded.map_err(SendError::Failed)?;
         let message_bytes = metadata.len() + body.len();
         // Leaves room for the message's own fields.
@@ -141,7 +142,7 @@ impl Outlet {
 
     /// Ignores poisoning: the queue is consistent between any two statements.
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     fn put(&self, body: Body, bytes: u64) -> Result<(), SendError> {
@@ -161,7 +162,7 @@ impl Outlet {
                 break;
             }
             state.sender_waits = true;
-            state = waits(Counter::Blocked, || self.writable.wait(state)).unwrap_or_else(PoisonError::into_inner);
+            state = unpoisoned(waits(Counter::Blocked, || self.writable.wait(state)));
         }
         state.sent += bytes;
         if matches!(frame.body, Some(Body::End(_))) {

@@ -1,11 +1,12 @@
 //! Connections to other workers: one per address, shared by all channels there, made when the first needs it.
 
 use super::service::Timing;
+use crate::connector::sync::lock;
 use crate::error::{Code, Context, Error, Result, causes};
 use ef_tls::{Current, Role, Way};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::sync::OnceCell;
 use tonic::transport::{Channel, Endpoint};
@@ -36,7 +37,7 @@ impl Peers {
     }
 
     pub fn get(&self, address: &str) -> Arc<Peer> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.known);
         // Removes addresses without a connection, so that those of former workers do not accumulate.
         known.retain(|_, peer| peer.strong_count() > 0);
         if let Some(peer) = known.get(address).and_then(Weak::upgrade)

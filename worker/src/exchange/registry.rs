@@ -4,12 +4,13 @@
 //! an older incarnation is refused: what it carries belongs to a past that the job was taken back from.
 
 use super::inlet::Inlet;
+use crate::connector::sync::lock;
 use crate::error::{Code, Error, Result};
 use arrow_schema::SchemaRef;
 use ef_proto::ids::{DeploymentId, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
 use ef_proto::wire::generated::exchange::Open;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tonic::Status;
@@ -63,7 +64,7 @@ impl Drop for Registration {
 
 impl Registry {
     fn lock(&self) -> MutexGuard<'_, HashMap<DeploymentId, HashMap<SubtaskId, Gate>>> {
-        self.deployments.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.deployments)
     }
 
     pub fn register(self: &Arc<Self>, id: &DeploymentId, gates: HashMap<SubtaskId, Inbound>) -> Result<Registration> {

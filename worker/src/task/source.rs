@@ -6,6 +6,7 @@ use super::node::{failed, named};
 use super::outputs::Outputs;
 use super::{Clock, Control, EventTime, Events, Exit, NodeSnapshot, Run, TaskEvent};
 use crate::config::Positions;
+use crate::connector::sync::lock;
 use crate::connector::{Polled, Source, SourceBatch};
 use crate::error::Result;
 use crate::exchange::{Gate, Received};
@@ -19,7 +20,6 @@ use ef_proto::counters::Counter;
 use ef_proto::ids::{Epoch, JobId, SubtaskId};
 use ef_proto::plan::Output;
 use std::fmt::Write;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -184,7 +184,7 @@ impl SourceTask {
         }
         if let Some((positions, job)) = &self.bug {
             let position = self.source.position().map_err(|e| self.fail(e))?;
-            positions.lock().unwrap_or_else(PoisonError::into_inner).insert((job.clone(), self.subtask), position);
+            lock(positions).insert((job.clone(), self.subtask), position);
         }
         Ok(match polled {
             Polled::Wait(ms) => {
