@@ -4,6 +4,7 @@ use super::*;
 use crate::agent::identity::Member;
 use crate::agent::testing::plan;
 use crate::connector::Bridges;
+use crate::connector::sync::unpoisoned;
 use crate::testing::{Nobody, authority, credentials};
 use ef_proto::connector::{Compression, FilesystemSink, SinkConnector};
 use ef_proto::counters::Counter;
@@ -411,12 +412,12 @@ impl Hanging {
         let (hanging, clock) = (self.clone(), Clock::new());
         Arc::new(move || {
             let of_sink = std::thread::current().name().is_some_and(|name| name.starts_with("Sink"));
-            let mut state = hanging.state.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = lock(&hanging.state);
             if of_sink && state.catching {
                 state.caught += 1;
                 hanging.changed.notify_all();
                 while !state.released {
-                    state = hanging.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+                    state = unpoisoned(hanging.changed.wait(state));
                 }
             }
             drop(state);
@@ -428,10 +429,10 @@ impl Hanging {
     async fn catch(self: &Arc<Hanging>) {
         let hanging = self.clone();
         let caught = tokio::task::spawn_blocking(move || {
-            let mut state = hanging.state.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = lock(&hanging.state);
             state.catching = true;
             while state.caught == 0 {
-                state = hanging.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+                state = unpoisoned(hanging.changed.wait(state));
             }
             state.catching = false;
         });
@@ -439,7 +440,7 @@ impl Hanging {
     }
 
     fn release(&self) {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).released = true;
+        lock(&self.state).released = true;
         self.changed.notify_all();
     }
 }

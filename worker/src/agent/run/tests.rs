@@ -149,7 +149,7 @@ async fn obstacle_of_any_operator_is_there_since_it_was_met() {
     let mut agent = start(scratch.path());
     agent.commands.send(deploy_of(scratch.path(), &plan, None)).await.expect("it listens");
     assert_eq!(timeout(SOON, agent.events.recv()).await.expect("soon"), Some(Event::Running));
-    let metered = agent.metered.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let metered = lock(&agent.metered).clone();
     for id in plan.operators.iter().map(|op| op.id) {
         let of = metered.iter().find(|of| of.subtask.operator == id).expect("it runs here");
         let store = of.metrics.obstacles.reporter();
