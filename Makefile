@@ -1,6 +1,6 @@
 # Recipes for people and for CI. One profile (release) and one target directory: each dependency is compiled once.
 CARGO ?= cargo
-# QUICK=1 leaves large libraries unoptimised. CI sets it.
+# QUICK=1 compiles as CI does: see .ci/quick.toml.
 PROFILE := --release$(if $(QUICK), --config .ci/quick.toml)
 RELEASE := $${CARGO_TARGET_DIR:-target}/release
 # All but the measuring programs, which have no tests.

@@ -1,5 +1,5 @@
-//! Real servers of others that the connectors speak with: Apache Kafka, Mosquitto, Redis and databases. Each runs on free ports of
-//! this machine, can be killed, stopped, frozen and started again on the same ports and data, and ends with the tests.
+//! Real servers of others that the connectors speak with: Apache Kafka, Mosquitto, Redis and databases. Each runs on free
+//! ports of this machine, can be killed, stopped, frozen and started again on the same ports and data, and ends with the tests.
 //! And a web service within the test itself.
 
 pub mod certificates;
