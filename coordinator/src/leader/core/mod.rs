@@ -311,6 +311,8 @@ pub struct Core {
     /// Jobs that ended under an earlier leader, which may have failed before it deleted their objects.
     unswept: BTreeSet<JobId>,
     swept_ms: u64,
+    /// By savepoint: copies that have failed and are repeated.
+    failed_copies: BTreeMap<String, savepoints::FailedCopy>,
     out: Vec<Effect>,
 }
 
@@ -346,6 +348,7 @@ impl Core {
             full_ms: None,
             unswept: BTreeSet::new(),
             swept_ms: 0,
+            failed_copies: BTreeMap::new(),
             out: Vec::new(),
         }
     }
@@ -428,6 +431,7 @@ impl Core {
         self.allow_for_sleep(now);
         self.lose_silent_workers(now);
         self.sweep_after_leaders(now);
+        self.retry_copies(now);
         let jobs: Vec<JobId> = self.runs.keys().cloned().collect();
         for job in jobs {
             self.tick_job(&job, now);

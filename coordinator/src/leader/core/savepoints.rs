@@ -11,6 +11,16 @@ use ef_proto::wire::generated::control::{CreateSavepointRequest, DisposeSavepoin
 
 type Result<T> = std::result::Result<T, Error>;
 
+/// A stopped job cannot take another savepoint, so the copy is repeated for this long while the store is unavailable.
+const COPY_PATIENCE_MS: u64 = 60_000;
+const COPY_PAUSE_MS: u64 = 1_000;
+
+pub(super) struct FailedCopy {
+    first_ms: u64,
+    /// None: a copy is under way.
+    retry_ms: Option<u64>,
+}
+
 impl Core {
     /// The path of a new savepoint: below the given directory, or that of the job, or of the cluster.
     pub(super) fn savepoint_place(&self, job: &Job, directory: &str, id: &str) -> String {
@@ -90,6 +100,7 @@ impl Core {
 
     /// Continues the savepoints that an earlier leader has begun.
     pub(super) fn adopt_savepoints(&mut self, now: u64) {
+        self.failed_copies.clear();
         let unfinished: Vec<(String, JobId, bool)> = self
             .meta
             .savepoints
@@ -129,11 +140,33 @@ impl Core {
         self.out.push(Effect::Copy { savepoint, job, epoch, path });
     }
 
+    pub(super) fn retry_copies(&mut self, now: u64) {
+        let due = self
+            .failed_copies
+            .iter_mut()
+            .filter_map(|(id, failed)| failed.retry_ms.take_if(|retry_ms| *retry_ms <= now).map(|_| id.clone()));
+        for id in due.collect::<Vec<_>>() {
+            self.copy_savepoint(&id);
+        }
+    }
+
     pub(super) fn copied(&mut self, id: String, result: Result<u64>, now: u64) {
         let job = self.meta.savepoints.get(&id).map(|savepoint| savepoint.job.clone());
-        match result {
-            Ok(bytes) => self.propose(Command::SavepointDone { id, at_ms: now, bytes }),
-            Err(error) => self.propose(Command::SavepointFailed { id, at_ms: now, reason: error.message }),
+        let meta = job.as_ref().and_then(|job| self.meta.jobs.get(job));
+        let stopped = meta.filter(|meta| meta.stopping.is_some() || meta.state.has_ended()).map(|meta| meta.id.clone());
+        let first_ms = self.failed_copies.remove(&id).map_or(now, |failed| failed.first_ms);
+        match (result, stopped) {
+            (Ok(bytes), _) => self.propose(Command::SavepointDone { id, at_ms: now, bytes }),
+            (Err(error), None) => self.propose(Command::SavepointFailed { id, at_ms: now, reason: error.message }),
+            (Err(error), Some(_)) if error.code == Code::Unavailable && now < first_ms + COPY_PATIENCE_MS => {
+                self.failed_copies.insert(id, FailedCopy { first_ms, retry_ms: Some(now + COPY_PAUSE_MS) });
+                return;
+            }
+            (Err(error), Some(job)) => {
+                let kept =
+                    format!("a job can start from the last checkpoint, see `efctl get checkpoints {job} -o wide`");
+                self.propose(Command::SavepointFailed { id, at_ms: now, reason: format!("{}; {kept}", error.message) })
+            }
         };
         // The checkpoint may be deleted now, if it is an old one.
         if let Some(job) = job {

@@ -212,6 +212,31 @@ fn stop_ends_the_sources_takes_the_last_checkpoint_and_keeps_it_as_a_savepoint()
 }
 
 #[test]
+fn savepoint_of_a_stop_waits_a_minute_for_its_store() {
+    for (away_ms, expected) in [(50_000, SavepointState::Completed), (70_000, SavepointState::Failed)] {
+        let mut cluster = two_workers();
+        cluster.copy_error = Some(Error::new(Code::Unavailable, "the store is away"));
+        let of_running = savepoint(&mut cluster);
+        cluster.pass(100);
+        assert_eq!(cluster.core.meta().savepoints[&of_running].state, SavepointState::Failed, "it can be taken again");
+        let stop = StopJobRequest { job: "j".into(), savepoint: Some("place".into()), ..Default::default() };
+        let id = cluster.ask(Request::StopJob(stop));
+        let Some(Ok(Response::StopJob(stopping))) = cluster.replies.get(&id) else { panic!("{:?}", cluster.replies) };
+        let id = stopping.savepoint.clone();
+        cluster.ends(COUNTS);
+        cluster.ends(COPIES);
+        cluster.pass(away_ms);
+        assert_eq!(cluster.job("j").state, JobState::Finished);
+        cluster.copy_error = None;
+        cluster.pass(2_000);
+        let savepoint = &cluster.core.meta().savepoints[&id];
+        assert_eq!(savepoint.state, expected);
+        assert_eq!(savepoint.reason.contains("efctl get checkpoints j"), expected == SavepointState::Failed);
+        assert!(cluster.copies.len() < 65, "one attempt a second: {}", cluster.copies.len());
+    }
+}
+
+#[test]
 fn first_of_two_stops_counts_and_both_get_their_savepoint() {
     let mut cluster = two_workers();
     cluster.stop_log();

@@ -95,6 +95,8 @@ pub struct Cluster {
     /// Everything that went out, in words.
     pub said: Vec<String>,
     pub copies: Vec<(String, Epoch)>,
+    /// Copies of savepoints fail with it.
+    pub copy_error: Option<Error>,
     /// What a rescale or another text makes of the job.
     pub replan: Option<Plan>,
     /// How the last text was to be divided.
@@ -136,6 +138,7 @@ impl Cluster {
             replies: BTreeMap::new(),
             said: Vec::new(),
             copies: Vec::new(),
+            copy_error: None,
             replan: None,
             cut: None,
             sessions: 0,
@@ -214,7 +217,8 @@ impl Cluster {
             }
             Effect::Copy { savepoint, epoch, .. } => {
                 self.copies.push((savepoint.clone(), epoch));
-                events.push_back(Event::Copied { savepoint, result: Ok(7) });
+                let result = self.copy_error.clone().map_or(Ok(7), Err);
+                events.push_back(Event::Copied { savepoint, result });
             }
             Effect::Dispose { id, savepoint, .. } => {
                 events.push_back(Event::Disposed { id, savepoint, result: Ok(()) })
