@@ -126,8 +126,9 @@ fn check(fleet: &Fleet, job: &str, seed: u64, report: &Report) {
     let odd: Vec<_> = kept.iter().filter(|(row, times)| **times != 1 || !lost.contains(row)).take(5).collect();
     assert!(odd.is_empty(), "{what}rows that were not there once: {odd:?}");
 
-    // Of rows that went with their disk any part may be in a window.
-    let (least, lost) = (sums(fed.iter().copied()), sums(&report.lost));
+    // Of rows that went with their disk any part may be in a window. Slices that an old image sends again count if another site
+    // has kept their window open.
+    let (least, lost) = (sums(fed.iter().copied()), sums(report.lost.iter().chain(&report.repeated)));
     let mut found = Sums::new();
     for row in objects(&directory(&above.join("sums"))) {
         let text = |name: &str| row[name].as_str().expect("a text").to_owned();

@@ -8,7 +8,7 @@ use crate::faults::{Cut, apply};
 use crate::missing::missing;
 use crate::proxy::Direction;
 use crate::wait::{self, PATIENCE};
-use crate::workload::Row;
+use crate::workload::{Row, WINDOW_MS};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
@@ -66,6 +66,8 @@ pub struct Report {
     pub log: String,
     /// Rows that went with a disk, before or after the cloud had them.
     pub lost: Vec<Row>,
+    /// Rows of slices that were open on an old image. The site sends them again if it had sent them after the image was taken.
+    pub repeated: Vec<Row>,
     /// By kind.
     pub faults: BTreeMap<String, usize>,
 }
@@ -272,6 +274,10 @@ impl Faults<'_> {
                 let lost = image.put_back(&mut self.fleet.sites[site]);
                 self.say(&format!("  {} rows are gone with the disk", lost.len()));
                 self.report.lost.extend(lost);
+                // The watermark is 3 s behind the newest row, and a slice that is due may wait for the next rows.
+                let fed = &self.fleet.sites[site].feeder.fed;
+                let closed_ms = fed.iter().map(|row| row.ts).max().unwrap_or_default() - 3000 - 2 * WINDOW_MS;
+                self.report.repeated.extend(fed.iter().filter(|row| row.window() >= closed_ms).cloned());
                 self.site(site).place.restart();
                 // For the next time.
                 self.take_image(site);
