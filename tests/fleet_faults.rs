@@ -126,8 +126,8 @@ fn check(fleet: &Fleet, job: &str, seed: u64, report: &Report) {
     let odd: Vec<_> = kept.iter().filter(|(row, times)| **times != 1 || !lost.contains(row)).take(5).collect();
     assert!(odd.is_empty(), "{what}rows that were not there once: {odd:?}");
 
-    // Of rows that went with their disk any part may be in a window. Slices that an old image sends again count if another site
-    // has kept their window open.
+    // A window may count any of the rows that were lost with a disk. It also counts the slices that a site sends again from
+    // an old image, if another site has kept the window open.
     let (least, lost) = (sums(fed.iter().copied()), sums(report.lost.iter().chain(&report.repeated)));
     let mut found = Sums::new();
     for row in objects(&directory(&above.join("sums"))) {

@@ -9,7 +9,7 @@ const TABLE_MAX: u32 = 1024;
 /// A message, read or written as a row.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Message {
-    /// Of each column, in the order of the schema.
+    /// The field of each column, in the order of the schema.
     pub fields: Vec<MessageField>,
     /// Fields without a column that clear one with a column: (their number, the oneof).
     pub rivals: Vec<(u32, u32)>,
