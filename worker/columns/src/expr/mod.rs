@@ -1,6 +1,6 @@
 //! Expressions: `ef_proto::expr` trees compiled at task start to kernels over the closed set of physical types; one
 //! evaluator for every build. Constant sub-trees are folded, literals are never repeated per row. What a tree means
-//! is written in `ef_proto::expr`; DataFusion's function library joins under the cargo feature `functions`.
+//! is written in `ef_proto::expr`; [`feature_of`] names the cargo feature that a call needs.
 //!
 //! An error names the expression and the first offending value. The session's time zone is UTC.
 
@@ -21,6 +21,7 @@ mod tests;
 mod value;
 
 pub use calc::CalcProgram;
+pub use functions::feature_of;
 pub use logic::known_as;
 
 use crate::error::Result;

@@ -1,15 +1,16 @@
-//! Functions that make maps of what is there: MAP_FROM_ARRAYS and MAP_UNION. Of equal keys the last one gives the value, where
-//! the first one stands.
+//! Functions that make maps and take them apart. In MAP_FROM_ARRAYS and MAP_UNION the last one of equal keys gives the value,
+//! where the first one stands; `MAP[…]` refuses equal keys.
 
-use crate::expr::value::Kernel;
+use crate::expr::cast;
+use crate::expr::value::{Kernel, Value, row_of};
 use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef, MapArray, StructArray, new_empty_array};
+use arrow_array::{Array, ArrayRef, ListArray, MapArray, StructArray, new_empty_array};
 use arrow_buffer::{NullBuffer, OffsetBuffer};
 use arrow_row::{RowConverter, Rows, SortField};
 use arrow_schema::{ArrowError, DataType as Arrow};
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -39,6 +40,47 @@ pub(super) fn kernel(function: Builtin, ty: &DataType) -> Result<Kernel, String>
     }))
 }
 
+/// `MAP[…]`, from an array of its keys and one of its values.
+pub(super) fn literal(ty: DataType) -> Kernel {
+    Box::new(move |args, rows| {
+        let DataType::Map(key, _) = &ty else { return Err(format!("{ty} is no map")) };
+        let Side { keys, values, places } = of_arrays(&args[0].to_array(rows), &args[1].to_array(rows), rows)?;
+        if keys.logical_null_count() > 0 {
+            return Err("map key cannot be null".into());
+        }
+        let converter = RowConverter::new(vec![SortField::new(key.to_arrow())]).map_err(|e| e.to_string())?;
+        let comparable = converter.convert_columns(std::slice::from_ref(&keys)).map_err(|e| e.to_string())?;
+        let mut seen = HashSet::new();
+        for place in places.iter().flatten() {
+            seen.clear();
+            if let Some(at) = place.clone().find(|at| !seen.insert(comparable.row(*at))) {
+                let shown = cast::kernel(key, &DataType::String, false)?(&[Value::Array(keys.slice(at, 1))], 1)?;
+                let shown = shown.as_string::<i32>().value(0);
+                return Err(format!("map key must be unique, duplicate key found: {shown}"));
+            }
+        }
+        let lengths = places.iter().map(|place| place.as_ref().map_or(0, Range::len)).collect();
+        of_entries(&ty, keys, values, lengths, places.iter().map(Option::is_some).collect())
+    })
+}
+
+/// An array of type `ty` for each map. `items` makes an item of the given type of each entry of the column.
+pub(super) fn listed(ty: DataType, items: fn(&MapArray, &DataType) -> Result<ArrayRef, String>) -> Kernel {
+    Box::new(move |args, _| {
+        let (DataType::Array(item), Arrow::List(field)) = (&ty, ty.to_arrow()) else {
+            return Err(format!("{ty} is no array"));
+        };
+        let map = args[0].array().as_map();
+        let list = ListArray::try_new(field, map.offsets().clone(), items(map, item)?, map.nulls().cloned());
+        list.map(|list| Arc::new(list) as ArrayRef).map_err(|e| e.to_string())
+    })
+}
+
+/// The entries as rows of type `ty`.
+pub(super) fn entries(map: &MapArray, ty: &DataType) -> Result<ArrayRef, String> {
+    row_of(ty, map.entries().columns().to_vec(), None, map.entries().len())
+}
+
 fn of_map(map: &ArrayRef, rows: usize) -> Side {
     let map = map.as_map();
     let offsets = map.value_offsets();
@@ -48,9 +90,8 @@ fn of_map(map: &ArrayRef, rows: usize) -> Side {
 
 fn of_arrays(keys: &ArrayRef, values: &ArrayRef, rows: usize) -> Result<Side, String> {
     let (keys, values) = (keys.as_list::<i32>(), values.as_list::<i32>());
-    let place = |lists: &arrow_array::ListArray, row: usize| {
-        lists.value_offsets()[row] as usize..lists.value_offsets()[row + 1] as usize
-    };
+    let place =
+        |lists: &ListArray, row: usize| lists.value_offsets()[row] as usize..lists.value_offsets()[row + 1] as usize;
     let (mut places, mut key_at, mut value_at) = (Vec::with_capacity(rows), Vec::new(), Vec::new());
     for row in 0..rows {
         if keys.is_null(row) || values.is_null(row) {

@@ -1,5 +1,6 @@
-//! Functions by name: the core's own (`ef_proto::function::Builtin`), one file a family, and everything else from
-//! DataFusion's library, which is there when the worker is built with the feature `functions`.
+//! Functions by name: the core's own (`ef_proto::function::Builtin`), one file a family, and those that the planner calls
+//! by DataFusion's names (`standard`). Any other name, which a plan of an older release may hold, is looked up in DataFusion's
+//! library, which is there when the worker is built with the feature `functions`.
 
 mod arrays;
 pub mod bitmaps;
@@ -16,10 +17,10 @@ mod percentile;
 mod pieces;
 mod printf;
 mod random;
-#[cfg(feature = "functions")]
+#[cfg(feature = "regex")]
 mod regex;
-#[cfg(feature = "functions")]
 mod split;
+pub(crate) mod standard;
 pub(crate) mod text;
 mod time;
 mod url;
@@ -95,6 +96,21 @@ impl<'a, T> Prepared<'a, T> {
     }
 }
 
+/// The cargo feature of this crate that a call of the function needs; None if every build has it.
+///
+/// Two answers are more than some calls need, because a name does not tell them apart: STR_TO_MAP runs without `regex` while its
+/// separators are plain texts, and a function of one's own without `wasm` if its module is native.
+pub fn feature_of(function_name: &str) -> Option<&'static str> {
+    if of_reference(function_name).is_some() {
+        return Some("wasm");
+    }
+    match Builtin::by_name(function_name) {
+        Some(Builtin::Split) => None,
+        Some(builtin) => matches!(builtin.family(), Family::Regex).then_some("regex"),
+        None => standard::by_name(function_name).is_none().then_some("functions"),
+    }
+}
+
 /// The call of `name`. `node` compiles an argument.
 pub(crate) fn compile(
     name: &str,
@@ -106,7 +122,7 @@ pub(crate) fn compile(
         return own::compile(name, args, ty, node);
     }
     let Some(builtin) = Builtin::by_name(name) else {
-        return library_call(name, args, ty, node);
+        return by_library_name(name, args, ty, node);
     };
     let wrong = |e: String| Error::invalid(format!("{name}: {e}"));
     let types: Vec<DataType> = args.iter().map(|a| a.ty.clone()).collect();
@@ -137,6 +153,19 @@ pub(crate) fn compile(
         .collect::<Result<Vec<_>>>()?;
     let kernel = kernel(builtin, &places, ty, &Literals(args));
     Ok(Compiled::Kernel { kernel: kernel.map_err(wrong)?, args: nodes, pure: !builtin.is(VOLATILE) })
+}
+
+#[inline(never)]
+fn by_library_name(
+    name: &str,
+    args: &[Expr],
+    ty: &DataType,
+    node: &mut dyn FnMut(&Expr) -> Result<Node>,
+) -> Result<Compiled> {
+    match standard::compile(name, args, ty, node)? {
+        Some(compiled) => Ok(compiled),
+        None => library_call(name, args, ty, node),
+    }
 }
 
 /// Not a part of [`compile`], which calls itself for each level of an expression: its frame must stay small.
@@ -181,18 +210,20 @@ fn operator(builtin: Builtin, types: &[DataType], ty: &DataType) -> std::result:
     kernel.ok_or_else(|| format!("{} {} {} is not defined with result {ty}", types[0], op.symbol(), types[1]))
 }
 
-#[cfg(feature = "functions")]
 fn regex_kernel(builtin: Builtin, types: &[DataType], literals: &Literals) -> std::result::Result<Kernel, String> {
     match builtin {
         Builtin::Split => Ok(split::split()),
         Builtin::StrToMap => split::to_map(types.len(), literals),
+        #[cfg(feature = "regex")]
         _ => regex::kernel(builtin, types, literals),
+        #[cfg(not(feature = "regex"))]
+        _ => Err(without_regex()),
     }
 }
 
-#[cfg(not(feature = "functions"))]
-fn regex_kernel(_: Builtin, _: &[DataType], _: &Literals) -> std::result::Result<Kernel, String> {
-    Err(Error::not_built("the library of regular expressions (cargo feature `functions`)").message)
+#[cfg(not(feature = "regex"))]
+fn without_regex() -> String {
+    Error::not_built("the library of regular expressions (cargo feature `regex`)").message
 }
 
 #[cfg(not(feature = "functions"))]

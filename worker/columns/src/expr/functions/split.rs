@@ -1,13 +1,14 @@
 //! Texts in parts: SPLIT by a text, STR_TO_MAP by patterns, as Java's `String.split` cuts.
 
 use super::maps::of_entries;
+#[cfg(feature = "regex")]
 use super::regex::{regex, tried};
 use super::{Literals, Prepared};
 use crate::expr::value::Kernel;
 use arrow_array::builder::{ListBuilder, StringBuilder};
 use ef_proto::schema::DataType;
-use fancy_regex::Regex;
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// An empty text has no parts; an empty delimiter makes one of each character.
@@ -35,20 +36,47 @@ pub(super) fn split() -> Kernel {
     })
 }
 
+/// A pattern of STR_TO_MAP. One without special characters needs no regular expression.
+enum Separator {
+    Plain(String),
+    #[cfg(feature = "regex")]
+    Pattern(fancy_regex::Regex),
+}
+
+impl Separator {
+    fn new(pattern: &str) -> Result<Separator, String> {
+        if !pattern.is_empty() && !pattern.contains(|c| r"\.+*?()|[]{}^$".contains(c)) {
+            return Ok(Separator::Plain(pattern.into()));
+        }
+        #[cfg(feature = "regex")]
+        return regex(pattern).map(Separator::Pattern);
+        #[cfg(not(feature = "regex"))]
+        Err(super::without_regex())
+    }
+
+    fn matches<'a>(&'a self, text: &'a str) -> Box<dyn Iterator<Item = Result<Range<usize>, String>> + 'a> {
+        match self {
+            Separator::Plain(by) => Box::new(text.match_indices(by.as_str()).map(|(at, by)| Ok(at..at + by.len()))),
+            #[cfg(feature = "regex")]
+            Separator::Pattern(by) => Box::new(by.find_iter(text).map(|found| Ok(tried(found)?.range()))),
+        }
+    }
+}
+
 /// The parts between the matches; at most `most`, or all without the empty ones at the end.
-fn cut<'t>(text: &'t str, by: &Regex, most: Option<usize>) -> Result<Vec<&'t str>, String> {
+fn cut<'t>(text: &'t str, by: &Separator, most: Option<usize>) -> Result<Vec<&'t str>, String> {
     let (mut parts, mut from) = (Vec::new(), 0);
-    for found in by.find_iter(text) {
-        let found = tried(found)?;
+    for found in by.matches(text) {
+        let found = found?;
         if most.is_some_and(|most| parts.len() + 1 >= most) {
             break;
         }
         // Nothing in front of the text is no part.
-        if found.end() == 0 {
+        if found.end == 0 {
             continue;
         }
-        parts.push(&text[from..found.start()]);
-        from = found.end();
+        parts.push(&text[from..found.start]);
+        from = found.end;
     }
     parts.push(&text[from..]);
     while most.is_none() && parts.last().is_some_and(|part| part.is_empty()) {
@@ -61,15 +89,15 @@ fn cut<'t>(text: &'t str, by: &Regex, most: Option<usize>) -> Result<Vec<&'t str
 pub(super) fn to_map(given: usize, literals: &Literals) -> Result<Kernel, String> {
     let fixed = [(1, ","), (2, "=")].map(|(place, default)| {
         let pattern = if place < given { literals.text(place) } else { Some(default) };
-        pattern.map(regex).transpose()
+        pattern.map(Separator::new).transpose()
     });
     let [between, inside] = fixed;
     let (between, inside) = (between?, inside?);
     Ok(Box::new(move |args, rows| {
         let texts = args[0].texts();
         let patterns = [1, 2].map(|place| args.get(place).map(|arg| arg.texts()));
-        let mut between = Prepared::new(between.as_ref(), regex);
-        let mut inside = Prepared::new(inside.as_ref(), regex);
+        let mut between = Prepared::new(between.as_ref(), Separator::new);
+        let mut inside = Prepared::new(inside.as_ref(), Separator::new);
         let (mut keys, mut values) = (StringBuilder::new(), StringBuilder::new());
         let (mut lengths, mut valid) = (Vec::with_capacity(rows), Vec::with_capacity(rows));
         for row in 0..rows {

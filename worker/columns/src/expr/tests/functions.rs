@@ -433,13 +433,19 @@ fn forms_of_urls() {
 #[cfg(not(feature = "functions"))]
 #[test]
 fn without_the_library_a_call_names_the_function_and_the_feature() {
-    let expr = Expr { kind: ExprKind::Call { function: "upper".into(), args: vec![text("a")] }, ty: DataType::String };
-    check_fails(expr.clone(), "`upper`");
+    let expr =
+        Expr { kind: ExprKind::Call { function: "soundex".into(), args: vec![text("a")] }, ty: DataType::String };
+    check_fails(expr.clone(), "`soundex`");
     check_fails(expr, "cargo feature `functions`");
-    check_fails(call(Regexp, vec![text("a"), text("a")]), "cargo feature `functions`");
 }
 
-#[cfg(feature = "functions")]
+#[cfg(not(feature = "regex"))]
+#[test]
+fn without_regular_expressions_a_call_names_the_feature() {
+    check_fails(call(Regexp, vec![text("a"), text("a")]), "cargo feature `regex`");
+}
+
+#[cfg(feature = "regex")]
 #[test]
 fn regular_expressions() {
     check(call(Regexp, vec![text("pump-12"), text("\\d+")]), "TRUE");

@@ -1,0 +1,57 @@
+//! MD5 and SHA-2 of texts and bytes, and the hexadecimal digits in which SQL shows them.
+
+use crate::expr::value::{Kernel, Value, build_texts};
+use arrow_array::builder::BinaryBuilder;
+use arrow_array::cast::AsArray;
+use arrow_array::{Array, BinaryArray};
+use md5::Md5;
+use sha2::Digest;
+use std::sync::Arc;
+
+/// Appends what it makes of the bytes.
+pub(crate) type Hash = fn(&[u8], &mut Vec<u8>);
+
+pub(super) fn hash<D: Digest>(bytes: &[u8], out: &mut Vec<u8>) {
+    out.extend_from_slice(&D::digest(bytes));
+}
+
+pub(super) fn kernel(hash: Hash) -> Kernel {
+    Box::new(move |args, rows| {
+        let (mut builder, mut digest) = (BinaryBuilder::new(), Vec::new());
+        for bytes in &binary(&args[0], rows) {
+            digest.clear();
+            builder.append_option(bytes.map(|bytes| hash(bytes, &mut digest)).and(Some(&digest)));
+        }
+        Ok(Arc::new(builder.finish()))
+    })
+}
+
+pub(super) fn md5() -> Kernel {
+    texts(|bytes, out| write_digits(&Md5::digest(bytes), out))
+}
+
+pub(super) fn hexadecimal() -> Kernel {
+    texts(write_digits)
+}
+
+pub(super) fn write_digits(bytes: &[u8], out: &mut Vec<u8>) {
+    let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
+    out.extend(bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]));
+}
+
+fn texts(write: Hash) -> Kernel {
+    Box::new(move |args, rows| {
+        let values = binary(&args[0], rows);
+        build_texts(rows, |row, out| Ok(values.is_valid(row).then(|| write(values.value(row), out)).is_some()))
+    })
+}
+
+/// The bytes of a column of texts, of bytes or of bare NULLs; nothing is copied.
+fn binary(value: &Value, rows: usize) -> BinaryArray {
+    let array = value.array();
+    match (array.as_string_opt::<i32>(), array.as_binary_opt::<i32>()) {
+        (Some(texts), _) => texts.clone().into(),
+        (_, Some(bytes)) => bytes.clone(),
+        _ => BinaryArray::new_null(rows),
+    }
+}
