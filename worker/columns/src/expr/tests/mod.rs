@@ -7,6 +7,7 @@ mod nested;
 mod operators;
 #[cfg(feature = "functions")]
 mod oracle;
+mod standard;
 mod zones;
 
 use super::value::{concat, constant};
