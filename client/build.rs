@@ -10,7 +10,8 @@ fn main() {
         && is("CARGO_CFG_TARGET_OS", "linux")
         && is("CARGO_CFG_TARGET_ENV", "gnu");
     let other_linker = std::env::var("CARGO_ENCODED_RUSTFLAGS").is_ok_and(|flags| flags.contains("link"));
-    if target && !other_linker && std::env::var_os("CARGO_FEATURE_EMBEDDED").is_none() {
+    let has_c = ["KAFKA", "ROCKSDB"].iter().any(|name| std::env::var_os(format!("CARGO_FEATURE_{name}")).is_some());
+    if target && !other_linker && !has_c {
         println!("cargo::rustc-link-arg-bins=-Wl,--icf=all");
     }
 }

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Packs the programs of DIRECTORY (default: target/release) into target/package: a tarball for any Linux with a C library as
+# Packs efctl and the runtimes of DIRECTORY (default: target/release) into target/package: a tarball for any Linux with a C library as
 # new as this machine's, and a Debian package. Usage: sh deploy/package.sh [DIRECTORY]
 set -eu
 
@@ -19,10 +19,16 @@ trap 'rm -rf "$work"' EXIT
 share="$work/$name/share"
 mkdir -p "$out" "$work/$name/bin" "$share"
 
-for program in efctl ef-coordinator ef-worker; do
-	if [ ! -x "$programs/$program" ]; then echo "$programs/$program is missing: run \`make package\`, which builds it" >&2; exit 1; fi
-	strip -o "$work/$name/bin/$program" "$programs/$program"
-done
+runtimes=$(find "$programs" -maxdepth 1 -type f -name 'ef-runtime-*')
+if [ ! -x "$programs/efctl" ] || [ -z "$runtimes" ]; then
+	echo "efctl or its runtimes are not in $programs: run \`make package\`, which builds them" >&2
+	exit 1
+fi
+strip -o "$work/$name/bin/efctl" "$programs/efctl"
+# One program under three names.
+for program in ef-coordinator ef-worker; do ln -s efctl "$work/$name/bin/$program"; done
+mkdir -p "$work/$name/lib/edgeflow"
+echo "$runtimes" | while read -r runtime; do install -m 644 "$runtime" "$work/$name/lib/edgeflow/"; done
 if "$work/$name/bin/efctl" version | grep -q small; then echo "$programs/efctl is the small build: run \`make package\`" >&2; exit 1; fi
 cp README.md deploy/edgeflow.service "$share/"
 cp -r docs deploy/examples "$share/"
@@ -37,7 +43,8 @@ package="$work/deb"
 documents="$package/usr/share/doc/edgeflow"
 mkdir -p "$package/DEBIAN" "$package/usr/bin" "$documents" "$package/usr/share/bash-completion/completions" \
 	"$package/usr/lib/systemd/system" "$package/etc/default"
-cp "$work/$name/bin/"* "$package/usr/bin/"
+cp -P "$work/$name/bin/"* "$package/usr/bin/"
+cp -r "$work/$name/lib/edgeflow" "$package/usr/lib/"
 cp -r "$share/README.md" "$share/docs" "$share/examples" "$documents/"
 "$package/usr/bin/efctl" completion bash >"$package/usr/share/bash-completion/completions/efctl"
 cp deploy/edgeflow.service "$package/usr/lib/systemd/system/"
@@ -55,7 +62,7 @@ for script in postinst prerm postrm; do install -m 755 "deploy/debian/$script" "
 # The oldest versions of the shared libraries that have all that the programs call.
 mkdir "$work/debian"
 echo "Source: edgeflow" >"$work/debian/control"
-depends=$(cd "$work" && dpkg-shlibdeps -O "$package/usr/bin/"* | sed -n 's/^shlibs:Depends=//p')
+depends=$(cd "$work" && dpkg-shlibdeps -O "$package/usr/bin/efctl" | sed -n 's/^shlibs:Depends=//p')
 cat >"$package/DEBIAN/control" <<END
 Package: edgeflow
 Version: $version
@@ -66,8 +73,8 @@ Priority: optional
 Installed-Size: $(du -sk "$package" | cut -f1)
 Depends: adduser, $depends
 Description: stream processing from the edge to the cloud
- Flink's SQL and semantics over sensors, in three small programs: efctl,
- ef-coordinator and ef-worker.
+ Flink's SQL and semantics over sensors,: efctl, which is also
+ ef-coordinator and ef-worker, and the runtimes of efctl build.
 END
 chmod -R u+rwX,go+rX,go-w "$package"
 dpkg-deb --root-owner-group --build "$package" "$out/edgeflow_${version}_$architecture.deb" >/dev/null

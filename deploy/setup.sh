@@ -8,8 +8,10 @@
 #                               Mosquitto, PostgreSQL, Redis, InfluxDB, VictoriaMetrics, curl, Chromium (pages that try to
 #                               command a coordinator), Clang and Rust's target for WebAssembly (functions of one's own), DuckDB
 #                               (what queries come to)
+#   sh deploy/setup.sh aarch64  for `make runtime FOR=aarch64` (or armv7): Debian's Rust with its library for that processor,
+#                               a C compiler for it, and QEMU to try the programs
 #
-# `make build` and `make test` call it themselves.
+# `make build`, `make test` and `make runtime` call it themselves.
 set -eu
 
 stage="${1:-demo}"
@@ -24,7 +26,16 @@ need make make
 # Headers of the C library: a bare `gcc` package does not bring them.
 if [ ! -e /usr/include/stdlib.h ] && ! echo '#include <stdlib.h>' | cc -E - >/dev/null 2>&1; then missing="$missing libc6-dev"; fi
 
-if [ "$stage" != demo ]; then
+architecture=""
+case "$stage" in
+	aarch64) architecture=arm64 tools=aarch64-linux-gnu target=aarch64-unknown-linux-gnu ;;
+	armv7) architecture=armhf tools=arm-linux-gnueabihf target=armv7-unknown-linux-gnueabihf ;;
+esac
+if [ -n "$architecture" ]; then
+	need "$tools-gcc" "gcc-$tools libc6-dev-$architecture-cross"
+	need qemu-aarch64 qemu-user
+	if [ ! -d "/usr/lib/rustlib/$target" ]; then missing="$missing rustc-web libstd-rust-web-dev:$architecture"; fi
+elif [ "$stage" != demo ]; then
 	need c++ g++
 	need protoc protobuf-compiler
 	need pkg-config pkg-config
@@ -83,6 +94,7 @@ fi
 sudo=""
 if [ "$(id -u)" != 0 ]; then sudo="sudo"; fi
 echo "installing$missing"
+if [ -n "$architecture" ]; then $sudo dpkg --add-architecture "$architecture"; fi
 $sudo apt-get update -qq
 # shellcheck disable=SC2086 # a list of package names
 DEBIAN_FRONTEND=noninteractive $sudo apt-get install -y -qq --no-install-recommends $missing

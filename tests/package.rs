@@ -32,7 +32,7 @@ fn unpacked(work: &Path) -> Option<PathBuf> {
     }
     fs::write(work.join("program.c"), "#include <stdio.h>\nint main() { return puts(\"0.1.0\") < 0; }\n")
         .expect("ours");
-    for program in ["efctl", "ef-coordinator", "ef-worker"] {
+    for program in ["efctl", "ef-runtime-core-x86_64"] {
         said(Command::new("cc").arg("-o").arg(work.join(program)).arg(work.join("program.c")));
     }
     let mut pack = Command::new("sh");
@@ -74,6 +74,11 @@ fn script(unpacked: &Path, machine: &Path, name: &str, arguments: &[&str]) -> Ve
 fn the_packages_bring_a_service_licences_and_the_oldest_libraries_that_will_do() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let Some(unpacked) = unpacked(work.path()) else { return };
+
+    for name in ["ef-coordinator", "ef-worker"] {
+        assert_eq!(fs::read_link(unpacked.join("usr/bin").join(name)).expect("a link"), Path::new("efctl"));
+    }
+    assert!(unpacked.join("usr/lib/edgeflow/ef-runtime-core-x86_64").is_file());
 
     let control = read(&unpacked.join("DEBIAN/control"));
     let depends = control.lines().find_map(|line| line.strip_prefix("Depends: ")).expect("it needs something");

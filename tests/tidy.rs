@@ -16,7 +16,8 @@ const PROTO: &[(&str, &[&str])] = &[
     ("plan", &["ids", "place", "schema", "keys", "function", "expr", "connector", "zone"]),
     ("error", &[]),
     ("job_state", &[]),
-    ("zone", &[]),
+    ("features", &["error"]),
+    ("zone", &["features"]),
     ("counters", &[]),
     ("losses", &["ids", "plan", "rpc", "counters"]),
     ("standstill", &["ids", "place", "connector", "plan", "rpc", "losses", "counters"]),
@@ -76,14 +77,28 @@ const COORDINATOR: &[(&str, &[&str])] = &[
     ("security", &["leader", "meta"]),
     ("workers", &["access", "leader"]),
     ("api", &["access", "audit", "leader", "meta", "security", "workers"]),
-    ("uplink", &["access", "leader", "meta", "security"]),
+    ("uplink", &["access", "leader", "meta", "planner", "security"]),
     ("flags", &["security", "uplink"]),
-    ("process", &["audit", "leader", "raft", "security", "api", "uplink"]),
+    ("file_log", &["log"]),
+    ("device", &["file_log", "leader", "uplink"]),
+    ("process", &["audit", "device", "flags", "leader", "raft", "security", "api", "uplink"]),
+    ("program", &["flags", "leader", "process"]),
 ];
 
 /// The folders of the planner, in the order of its phases. Each uses only those before it.
-const PLANNER: &[&str] =
-    &["text", "replace", "functions", "statement", "logical", "rewrite", "optimize", "bind", "lower"];
+const PLANNER: &[&str] = &[
+    "replace",
+    "contract",
+    "text",
+    "functions",
+    "statement",
+    "logical",
+    "rewrite",
+    "optimize",
+    "bind",
+    "lower",
+    "run",
+];
 
 const COLUMNS: &[(&str, &[&str])] = &[
     ("error", &[]),
@@ -91,7 +106,8 @@ const COLUMNS: &[(&str, &[&str])] = &[
     ("keys", &["error", "frame"]),
     ("time", &["error", "frame"]),
     ("module", &["error"]),
-    ("expr", &["error", "frame", "keys", "module", "time"]),
+    ("select", &[]),
+    ("expr", &["error", "frame", "keys", "module", "select", "time"]),
 ];
 
 /// What connectors share. Every other module is a connector, or opens one.
@@ -117,6 +133,7 @@ const WORKER: &[(&str, &[&str])] = &[
     ("exchange", &["config", "barrier", "model", "state"]),
     ("task", &["config", "barrier", "model", "state", "operator", "exchange"]),
     ("agent", &["config", "barrier", "model", "state", "operator", "exchange", "task", "clock"]),
+    ("program", &["agent", "clock", "config"]),
     ("testing", &[]),
 ];
 

@@ -2,49 +2,49 @@
 //! session between leader and worker is a channel, and the log lives as long as the process.
 
 mod directories;
+#[cfg(feature = "small")]
+mod planning;
 mod ports;
 mod screen;
 mod settings;
 mod start;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 use crate::output::{tell, tell_meanwhile};
+use crate::service::code;
 use crate::summary::Summary;
 use ef_coordinator::leader::{self, Progress, alone};
 use ef_coordinator::meta::{JobState, Submitted};
-use ef_coordinator::planner::{self, Edition, PlanOptions, Planned};
-use ef_coordinator::{api, workers};
+use ef_coordinator::workers;
 pub use ef_proto::connector::MEMORY_BYTES_MIN;
-use ef_proto::connector::protobuf;
 use ef_proto::error::Error;
-use ef_proto::function::module::MODULE_BYTES_MAX;
 use ef_proto::ids::{JobId, WorkerId};
 use ef_proto::place::Tier;
-use ef_proto::plan::{Model, Plan};
+use ef_proto::plan::Plan;
 use ef_proto::rpc::Hello;
-use ef_proto::schema::Schema;
 use ef_proto::wire::generated::control::JobRequest;
 use ef_worker::agent::{Connection, Coordinator, Home, Host, Logs, Seen};
 use ef_worker::clock::Clock;
 use ef_worker::config::{self, Bugs};
 use ef_worker::connector::Bridges;
-use ef_worker::connector::sync::{lock, unpoisoned};
-use ef_worker::model::Inspector;
 pub use ef_worker::module::native;
 use ef_worker::resources;
 use ef_worker::secrets::Secrets;
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Read;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
+#[cfg(feature = "small")]
+pub use planning::{Files, plan, plan_editions, plan_with_models};
 pub use ports::{Listen, Ports};
+pub(crate) use versions::Version;
 
 use directories::Directories;
 use screen::Screen;
@@ -97,94 +97,6 @@ pub struct Ended {
     pub summary: Summary,
 }
 
-/// Plans a file; the error is a complete message with line and column.
-pub fn plan(sql: &str, vars: &BTreeMap<String, String>, name: &str, parallelism: Option<u32>) -> Result<Plan, String> {
-    plan_with_models(sql, vars, name, parallelism).map(|(plan, _)| plan)
-}
-
-/// What planning has met besides the plan.
-#[derive(Debug, Default)]
-pub struct Files {
-    /// What the SQL says to no effect, a line each.
-    pub notices: Vec<String>,
-    /// What the inference runtime says of the file of each declared model, by its path.
-    pub models: Vec<(String, Model)>,
-    /// Descriptors of protobuf messages, by `planner::descriptor_key`.
-    pub descriptors: BTreeMap<String, String>,
-    /// Modules with functions, by `planner::module_key`.
-    pub modules: BTreeMap<String, Vec<u8>>,
-}
-
-/// As [`plan`], with what the files that the SQL names hold, for a planner that cannot read them.
-pub fn plan_with_models(
-    sql: &str,
-    vars: &BTreeMap<String, String>,
-    name: &str,
-    parallelism: Option<u32>,
-) -> Result<(Plan, Files), String> {
-    let options = PlanOptions { name: name.to_string(), parallelism, ..PlanOptions::default() };
-    let models = Models::default();
-    let planned = planner::plan_part(sql, vars, options.clone(), &models).map_err(|e| e.to_string())?;
-    let Planned { mut plan, notices, is_corrected, .. } = planned;
-    if is_corrected {
-        let in_edition = |edition| {
-            let options = PlanOptions { edition, ..options.clone() };
-            // What it refused has no state.
-            planner::plan(sql, vars, options, &Models::default()).ok()
-        };
-        plan.earlier = Edition::EARLIER.into_iter().filter_map(in_edition).collect();
-    }
-    let files = unpoisoned(models.0.into_inner());
-    Ok((plan, Files { notices, ..files }))
-}
-
-/// Asks the worker's inference runtime and the file system, and writes down what they say.
-#[derive(Default)]
-struct Models(Mutex<Files>);
-
-impl planner::ModelInspector for Models {
-    fn inspect(
-        &self,
-        path: &str,
-        inputs: &Schema,
-        outputs: &Schema,
-        options: &BTreeMap<String, String>,
-    ) -> Result<Model, String> {
-        let model = Inspector.inspect(path, inputs, outputs, options)?;
-        lock(&self.0).models.push((path.to_string(), model.clone()));
-        Ok(model)
-    }
-
-    fn module(&self, path: &str) -> Result<Vec<u8>, String> {
-        let bytes = match native::declarations().filter(|_| path == NATIVE) {
-            Some(bytes) => bytes,
-            None => read(path, MODULE_BYTES_MAX)?,
-        };
-        let mut files = lock(&self.0);
-        files.modules.insert(planner::module_key(path), bytes.clone());
-        Ok(bytes)
-    }
-
-    fn descriptor(&self, path: &str, message: &str) -> Result<String, String> {
-        let bytes = read(path, protobuf::FILE_BYTES_MAX)?;
-        let descriptor = protobuf::prune(&bytes, message)?;
-        let mut files = lock(&self.0);
-        files.descriptors.insert(planner::descriptor_key(path, message), descriptor.clone());
-        Ok(descriptor)
-    }
-}
-
-/// A file, or one byte more than is accepted of it.
-fn read(path: &str, most: usize) -> Result<Vec<u8>, String> {
-    let mut bytes = Vec::new();
-    let file = File::open(path).map_err(|e| e.to_string())?;
-    file.take(most as u64 + 1).read_to_end(&mut bytes).map_err(|e| e.to_string())?;
-    Ok(bytes)
-}
-
-/// `CREATE FUNCTION f AS 'native'`: a function that this program has added ([`native::add`]).
-const NATIVE: &str = "native";
-
 /// Runs a job to its end, or to Ctrl-C. Err: it could not be started.
 pub fn run(options: RunOptions, show: &mut dyn FnMut(&View)) -> Result<Ended, String> {
     run_served(options, None, "", show)
@@ -218,24 +130,40 @@ pub fn run_in(
     sql: &str,
     show: &mut dyn FnMut(&View),
 ) -> Result<Ended, String> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .map_err(|e| format!("cannot start the runtime: {e}"))?;
-    let running = run_async(options, labels, ports, sql, Seen::default(), show);
+    let serve = async |handle, stopped| match ports {
+        Some(ports) => ports.serve(handle, until(stopped)).await,
+        None => Ok(()),
+    };
+    let running = run_async(options, labels, serve, (sql, None), Seen::default(), show);
+    block_on(Builder::new_multi_thread().worker_threads(2), running)
+}
+
+/// As [`run_in`], for a program: it serves nothing, and may go on with the state of another version of its job.
+pub(crate) fn run_version(
+    options: RunOptions,
+    labels: BTreeMap<String, String>,
+    version: Version,
+    show: &mut dyn FnMut(&View),
+) -> Result<Ended, String> {
+    let running = run_async(options, labels, async |_, _| Ok(()), ("", Some(version)), Seen::default(), show);
+    block_on(&mut Builder::new_current_thread(), running)
+}
+
+fn block_on(runtime: &mut Builder, running: impl Future<Output = Result<Ended, Error>>) -> Result<Ended, String> {
+    let runtime = runtime.enable_all().build().map_err(|e| format!("cannot start the runtime: {e}"))?;
+    runtime.spawn(code::release_after_start());
     let ended = runtime.block_on(running).map_err(|e| e.message);
     // Uploads of an abandoned checkpoint may still be under way; nobody waits for them.
     runtime.shutdown_timeout(Duration::from_millis(200));
     ended
 }
 
-/// `seen`: where the worker shows the counters of its tasks.
+/// `serve` opens the ports of the leader, until the channel says that the run has ended. `seen`: where the worker shows the counters of its tasks.
 async fn run_async(
     options: RunOptions,
     labels: BTreeMap<String, String>,
-    ports: Option<Ports>,
-    sql: &str,
+    serve: impl AsyncFnOnce(leader::Handle, watch::Receiver<bool>) -> Result<(), Error>,
+    (sql, version): (&str, Option<Version>),
     seen: Seen,
     show: &mut dyn FnMut(&View),
 ) -> Result<Ended, Error> {
@@ -246,7 +174,8 @@ async fn run_async(
     let clock = Arc::new(Clock::new());
     let directories = Directories::open(state_dir.as_deref()).map_err(Error::invalid)?;
     let nonce = directories::nonce();
-    let start = Start::find(&directories, &mut plan, &resume, nonce, clock.now_ms()).await?;
+    let version = version.filter(|_| state_dir.is_some());
+    let start = Start::find(&directories, &mut plan, &resume, version, nonce, clock.now_ms()).await?;
     let name = plan.name.clone();
     let restored_epoch = start.restore.as_ref().map(|manifest| manifest.epoch.0);
     if resume == Resume::Last && start.has_finished().await? {
@@ -278,11 +207,7 @@ async fn run_async(
         alone::lead(start.job(submitted), config, Arc::new(move || time.steady_ms()), nonce);
     let (stop, stopped) = watch::channel(false);
     let leading = tokio::spawn(leader.run(until(stopped.clone())));
-    if let Some(ports) = ports {
-        let listeners = ports.bind().await?;
-        tell(&listeners.ready);
-        tokio::spawn(api::serve(listeners, ports.rim(), handle.clone(), until(stopped)));
-    }
+    serve(handle.clone(), stopped).await?;
     let time = clock.clone();
     let worker = Host {
         home: Home::passing(directories.work.clone(), directories.durable.clone()),

@@ -3,11 +3,11 @@
 use crate::security::Lives;
 use crate::uplink::Given;
 use ef_proto::connector::parse_duration_ms;
-use ef_proto::error::Error;
+use ef_proto::error::{Code, Error};
 use ef_proto::place::{self, Tier};
 use ef_tls::Files;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 #[derive(clap::Args, Debug)]
@@ -97,4 +97,16 @@ impl Tls {
         let life = std::env::var(TEST_LIFE).ok().and_then(|text| parse_duration_ms(&text));
         life.map(Duration::from_millis).map_or_else(Lives::default, all)
     }
+}
+
+/// Where checkpoints go, as workers in other working directories find it: a URL as it is, a directory from the root on. The
+/// directory is created.
+pub fn state_place(given: &Path) -> Result<String, Error> {
+    if let Some(url) = given.to_str().filter(|given| given.contains("://")) {
+        return Ok(url.into());
+    }
+    let failed = |e| Error::new(Code::Unavailable, format!("cannot use the state directory {}: {e}", given.display()));
+    std::fs::create_dir_all(given).map_err(failed)?;
+    let path = std::fs::canonicalize(given).map_err(failed)?;
+    path.into_os_string().into_string().map_err(|path| Error::invalid(format!("{} is not UTF-8", path.display())))
 }

@@ -4,6 +4,8 @@
 pub mod access;
 pub mod api;
 mod audit;
+pub mod device;
+mod file_log;
 pub mod flags;
 pub mod leader;
 mod log;
@@ -12,6 +14,8 @@ pub mod meta;
 pub mod planner;
 #[cfg(feature = "cluster")]
 pub mod process;
+#[cfg(feature = "cluster")]
+pub mod program;
 #[cfg(feature = "cluster")]
 pub mod raft;
 pub mod scheduler;

@@ -2,6 +2,8 @@
 //! forget is in its data directory and in the state store; killed at any moment, it goes on where it was.
 
 use crate::audit::Audit;
+use crate::device::DECISIONS;
+pub use crate::flags::state_place;
 use crate::leader::{Clock, Config, Handle, Leader, Options as Leading};
 use crate::security::{Lives, Security, guards_loopback, had_login, machine_names};
 use crate::uplink::{self, Parent, Relay};
@@ -72,6 +74,12 @@ impl Coordinator {
         let Options { config, clock, wall, nonce, parent, local, inside, .. } = options;
         let clocks = Clocks { wall: wall.clone(), steady: clock.clone() };
         names.extend(machine_names());
+        if data_dir.join(DECISIONS).exists() {
+            let shown = data_dir.display();
+            return Err(Error::invalid(format!(
+                "`{shown}` is the directory of a device's program; give another --data-dir"
+            )));
+        }
         // Before the ports are open: a second coordinator in this directory is refused here.
         let (node, log) = raft::Node::start(&data_dir.join("log"), raft::Config::default())?;
         let always = guards_loopback(&data_dir, tls, insecure)? || certificates.is_some();
@@ -167,16 +175,4 @@ fn own_socket(data_dir: &Path) -> Option<UnixListener> {
         Ok::<_, std::io::Error>(socket)
     };
     bind().inspect_err(|error| tracing::warn!(%error, "the data directory takes no socket")).ok()
-}
-
-/// Where checkpoints go, as workers in other working directories find it: a URL as it is, a directory from the root on. The
-/// directory is created.
-pub fn state_place(given: &Path) -> Result<String, Error> {
-    if let Some(url) = given.to_str().filter(|given| given.contains("://")) {
-        return Ok(url.into());
-    }
-    let failed = |e| Error::new(Code::Unavailable, format!("cannot use the state directory {}: {e}", given.display()));
-    std::fs::create_dir_all(given).map_err(failed)?;
-    let path = std::fs::canonicalize(given).map_err(failed)?;
-    path.into_os_string().into_string().map_err(|path| Error::invalid(format!("{} is not UTF-8", path.display())))
 }

@@ -41,6 +41,11 @@ impl Error {
 
     /// `what` is a part that this program was compiled without.
     pub fn not_built(what: &str) -> Error {
+        if cfg!(feature = "lean") {
+            return Error::invalid(format!(
+                "{what} is not in this program's runtime; `efctl build --runtime full` has it"
+            ));
+        }
         Error::invalid(format!("{what} is not in this small build of EdgeFlow; `make build` makes the full one"))
     }
 

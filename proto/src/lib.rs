@@ -9,6 +9,7 @@ pub mod connector;
 pub mod counters;
 pub mod error;
 pub mod expr;
+pub mod features;
 pub mod function;
 pub mod ids;
 pub mod job_config;

@@ -4,6 +4,7 @@
 //! the clocks skips is read with the offset before the change, and of one that exists twice the first is meant: the
 //! rules of Java, and so of Flink.
 
+use crate::features::Feature;
 use chrono::{DateTime, Offset, TimeZone};
 use chrono_tz::Tz;
 
@@ -27,10 +28,15 @@ impl Zone {
         if UTC.contains(&name.to_ascii_uppercase().as_str()) {
             return Ok(Zone::Fixed(0));
         }
-        if let Ok(zone) = name.parse::<Tz>() {
+        if Feature::Zones.is_built()
+            && let Ok(zone) = name.parse::<Tz>()
+        {
             return Ok(Zone::Named(zone));
         }
-        let unknown = || format!("time zone '{name}' is not known; expected a name as Europe/Berlin, or GMT+01:00");
+        let unknown = || match Feature::Zones.is_built() {
+            true => format!("time zone '{name}' is not known; expected a name as Europe/Berlin, or GMT+01:00"),
+            false => format!("time zone '{name}': {}", Feature::Zones.missing().message),
+        };
         let distance = ["GMT", "UTC", ""].iter().find_map(|prefix| name.strip_prefix(prefix)).ok_or_else(unknown)?;
         let (sign, clock) = match distance.split_at_checked(1) {
             Some(("+", clock)) => (1, clock),
@@ -60,6 +66,7 @@ impl Zone {
     pub fn offset_ms(self, instant: i64) -> i64 {
         match self {
             Zone::Fixed(offset) => offset,
+            Zone::Named(_) if !Feature::Zones.is_built() => unreachable!("no name was parsed"),
             // Beyond what a calendar counts there are no rules.
             Zone::Named(zone) => DateTime::from_timestamp(instant.div_euclid(1_000), 0).map_or(0, |utc| {
                 i64::from(zone.offset_from_utc_datetime(&utc.naive_utc()).fix().local_minus_utc()) * 1_000

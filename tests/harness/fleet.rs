@@ -26,7 +26,7 @@ const TAIL_LINES: usize = 40;
 /// One process; after a restart it is found at the same address.
 pub struct Place {
     pub ctl: Ctl,
-    address: SocketAddr,
+    pub address: SocketAddr,
     flags: Vec<String>,
     /// Of its next start.
     pub environment: Vec<(String, String)>,
@@ -36,7 +36,7 @@ pub struct Place {
 impl Place {
     /// Its paths are relative to `directory`.
     #[track_caller]
-    fn start(directory: &Path, flags: &[&str]) -> Place {
+    pub fn start(directory: &Path, flags: &[&str]) -> Place {
         std::fs::create_dir_all(directory.join("in")).expect("the test's own directory is writable");
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free(1)[0]));
         let ctl = Ctl::new(directory, Host::loopback(), &address.to_string());

@@ -18,6 +18,7 @@ pub mod missing;
 pub mod modules;
 pub mod netns;
 pub mod process;
+pub mod program;
 pub mod proxy;
 pub mod queries;
 pub mod rebinding;
@@ -87,7 +88,12 @@ impl Run {
 
     /// The same of another program.
     pub fn program(name: &str, host: &Host, directory: &Path, args: &[&str]) -> Run {
-        let mut command = host.command(&process::binary(name));
+        Run::file(&process::binary(name), host, directory, args)
+    }
+
+    /// The same of a program that is not beside the tests.
+    pub fn file(program: &Path, host: &Host, directory: &Path, args: &[&str]) -> Run {
+        let mut command = host.command(program);
         command.args(args).current_dir(directory).stdin(Stdio::null()).env_remove("RUST_LOG");
         process::dies_with_us(&mut command);
         Run { command, out: directory.join(".stdout"), err: directory.join(".stderr"), unheard: false }
@@ -186,6 +192,15 @@ impl Running {
             std::thread::park_timeout(Duration::from_millis(2));
         }
         Ok(())
+    }
+
+    /// Waits until all its threads have heard a SIGSTOP.
+    pub fn until_stopped(&mut self) -> Result<()> {
+        let threads = format!("/proc/{}/task", self.child.id());
+        let stands = |thread: std::fs::DirEntry| {
+            std::fs::read_to_string(thread.path().join("status")).map_or(true, |status| status.contains("State:\tT"))
+        };
+        self.until(|| std::fs::read_dir(&threads).into_iter().flatten().flatten().all(stands))
     }
 
     /// Waits until the process has used at most a hundredth of a core for a second, or has ended.

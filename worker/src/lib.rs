@@ -8,6 +8,8 @@ pub mod config;
 pub mod exchange;
 pub mod model;
 pub mod operator;
+#[cfg(feature = "program")]
+pub mod program;
 pub mod state;
 pub mod task;
 #[cfg(test)]

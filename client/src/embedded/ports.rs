@@ -1,6 +1,8 @@
 //! Where others reach the coordinator of a job that runs in this process.
 
+use crate::output::tell;
 use ef_coordinator::api;
+use ef_coordinator::leader::Handle;
 use ef_coordinator::security::machine_names;
 use ef_proto::error::Error;
 use std::net::SocketAddr;
@@ -31,13 +33,18 @@ impl From<Listen> for Ports {
 }
 
 impl Ports {
-    pub(super) async fn bind(self) -> Result<api::Listeners, Error> {
+    /// Opens the ports, and serves them until `stop` resolves.
+    pub(super) async fn serve(
+        self,
+        handle: Handle,
+        stop: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<(), Error> {
         api::check_address(self.grpc, self.insecure)?;
         self.http.map_or(Ok(()), |http| api::check_address(http, self.insecure))?;
-        api::bind(self.grpc, self.http).await
-    }
-
-    pub(super) fn rim(self) -> api::Rim {
-        api::Rim { hosts: (!self.insecure).then(machine_names), ..api::Rim::default() }
+        let listeners = api::bind(self.grpc, self.http).await?;
+        tell(&listeners.ready);
+        let rim = api::Rim { hosts: (!self.insecure).then(machine_names), ..api::Rim::default() };
+        tokio::spawn(api::serve(listeners, rim, handle, stop));
+        Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! What a run starts from: the job that a state directory belongs to, and one of its checkpoints or none.
 
 use super::directories::{self, Directories};
-use super::{Resume, settings};
+use super::{Resume, Version, settings};
 use crate::output::tell;
 use ef_coordinator::leader::alone::Job;
 use ef_coordinator::manifests::{Manifests, job};
@@ -28,6 +28,7 @@ impl Start {
         directories: &Directories,
         plan: &mut Plan,
         resume: &Resume,
+        mut version: Option<Version>,
         nonce: u64,
         now_ms: i64,
     ) -> Result<Start, Error> {
@@ -37,7 +38,7 @@ impl Start {
         let manifests = Manifests::open(&state, id.clone())?;
         // Before anything is looked at: see `Manifests::put`.
         let incarnation = manifests.next_incarnation(nonce).await?;
-        let restore = match resume {
+        let mut restore = match resume {
             Resume::Last => manifests.latest().await?,
             Resume::From(path) => Some(manifests.load(path, &directories.state, &options).await?),
             Resume::Fresh => None,
@@ -55,6 +56,11 @@ impl Start {
                 "the state is of an earlier version of EdgeFlow: the job goes on as that version planned it, and gives the results \
                  that it gave; see \"State of earlier versions\" in docs/state.md",
             );
+            // It describes the operators of the newest edition.
+            version = None;
+        }
+        if let Some(version) = version {
+            version.take_over(&state, plan, restore.as_mut()).await?;
         }
         manifests.check_or_create_job(plan, restore.as_ref(), now_ms).await?;
         // Behind the checkpoint that it starts from, too, which may be another job's: what is permitted of one is permitted

@@ -8,7 +8,7 @@ pub(super) const CALLS: &[(Needs, &[&str])] = &[
     // Its own token, certificate or key says enough.
     (Needs::Nothing, &["/edgeflow.access.v1.Access/Enrol", "/edgeflow.access.v1.Access/WhoAmI"]),
     (Needs::Member(Role::Worker), &["/edgeflow.agent.v1.Agents/Session"]),
-    (Needs::Member(Role::Site), &["/edgeflow.control.v1.Sites/Link"]),
+    (Needs::Member(Role::Site), &["/edgeflow.control.v1.Sites/Link", "/edgeflow.control.v1.Sites/Plan"]),
     // Rows of sites and of this place, on their way up.
     (Needs::Machine, &["/edgeflow.bridge.v1.Bridge/Link"]),
     (

@@ -52,7 +52,7 @@ pub fn name(what: &str, given: &str) -> Result {
     at_most(what, given.chars().count(), "characters", NAME_CHARS_MAX)
 }
 
-fn sql(given: &str) -> Result {
+pub fn sql(given: &str) -> Result {
     at_most("SQL", given.len(), "bytes", SQL_BYTES_MAX)
 }
 

@@ -3,9 +3,9 @@
 //! The leader never waits for a site. It keeps the newest list in the site's [`Link`], and this end asks for the texts one by
 //! one, as fast as the site takes them.
 
-use super::guard;
+use super::{guard, limits};
 use crate::access::Right;
-use crate::leader::{Handle, Link, Request as Ask, Response as Answer, Told};
+use crate::leader::{Handle, Link, Request as Ask, Response as Answer, Told, plan_here};
 use crate::workers::closed;
 use ef_proto::error::{Code, Error};
 use ef_proto::wire::generated::control::site_order::Body as Order;
@@ -15,7 +15,7 @@ use ef_proto::wire::generated::control::*;
 use ef_tls::{Fingerprint, Peer, ROOT_KEY, Role};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -31,6 +31,9 @@ const REPORT_INTERVAL_MS: u64 = 10_000;
 
 /// Size of a report, which lists the site's jobs, and thousands of sites below it with their labels.
 const REPORT_BYTES_MAX: usize = 16 << 20;
+
+/// Texts of devices are planned one at a time: a new version reaches thousands of them at once.
+static PLANNING: Semaphore = Semaphore::const_new(1);
 
 pub struct Sites {
     pub handle: Handle,
@@ -77,6 +80,19 @@ impl sites_server::Sites for Sites {
             response.metadata_mut().insert(ROOT_KEY, root);
         }
         Ok(response)
+    }
+
+    async fn plan(&self, request: Request<PlanRequest>) -> Result<Response<Planned>, Status> {
+        let request = request.into_inner();
+        limits::sql(&request.sql)?;
+        let turn = PLANNING.acquire().await.expect("it is never closed");
+        // A task of its own: the planner's thread goes on when a device hangs up, and must keep the turn.
+        let planning = tokio::spawn(async move {
+            let _turn = turn;
+            plan_here(request).await
+        });
+        let planned = planning.await.map_err(|error| Error::new(Code::Internal, format!("planning: {error}")))??;
+        Ok(Response::new(planned.to_wire()))
     }
 }
 

@@ -6,17 +6,18 @@
 //! do.
 
 use super::core::{Config, Progress};
-use super::driver::{Clock, Entry, Leader, Options};
+use super::decisions::{Decisions, Entry, Recorded};
+use super::driver::{Clock, Leader, Options};
 use super::mailbox::Handle;
 use super::stores::{Own, Stores};
-use crate::log::{Log, Output};
+use crate::log::Output;
 use crate::manifests::Manifests;
 use crate::meta::{CheckpointRecord, Command, JobState, Meta, Submitted};
-use bytes::Bytes;
 use ef_proto::checkpoint::Manifest;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::Error;
 use ef_proto::ids::{Epoch, Incarnation};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
@@ -62,14 +63,14 @@ pub fn lead(job: Job, config: Config, clock: Clock, nonce: u64) -> (Leader, Hand
     known.checkpoints = before.chain(epoch).map(restored).collect();
     let (proposals, proposed) = mpsc::channel(QUEUE);
     let (outputs, log) = mpsc::channel(QUEUE);
-    let state = meta.encode().into();
+    let state = Box::new(meta);
     let record = Record { manifests: manifests.clone(), nonce, incarnation, newest: epoch };
     tokio::spawn(async move {
         // The leader has gone if nobody listens, and with it the process.
         let _ = record.run(state, proposed, outputs).await;
     });
     let options = Options { config, seed: nonce, clock, nonce };
-    let (mut leader, handle) = Leader::new(Alone(proposals), log, options);
+    let (mut leader, handle) = Leader::over(Box::new(Alone { proposals, outputs: log }), options);
     let progress = leader.watch(id, Stores::of_own(manifests, Own { start, earlier: last_epoch }));
     (leader, handle, progress)
 }
@@ -79,15 +80,22 @@ fn restored(epoch: Epoch) -> CheckpointRecord {
     CheckpointRecord { epoch, cause: "restored".into(), triggered_at_ms, completed_at_ms, bytes, new_bytes }
 }
 
-struct Alone(mpsc::Sender<Bytes>);
+struct Alone {
+    proposals: mpsc::Sender<Box<Entry>>,
+    outputs: mpsc::Receiver<Recorded>,
+}
 
-impl Log for Alone {
-    fn propose(&self, data: Bytes) -> Result<(), Error> {
-        self.0.try_send(data).map_err(|_| Error::new(Code::Unavailable, "too many decisions wait"))
+impl Decisions for Alone {
+    fn propose(&self, entry: Box<Entry>) -> Result<(), Box<Entry>> {
+        self.proposals.try_send(entry).map_err(|refused| refused.into_inner())
     }
 
     /// Nothing is kept.
-    fn compact(&self, _index: u64, _state: Bytes) {}
+    fn compact(&self, _index: u64, _state: &Meta) {}
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Recorded, Error>>> {
+        self.outputs.poll_recv(context).map(|output| output.map(Ok))
+    }
 }
 
 /// The task that records decisions, one after the other.
@@ -102,26 +110,23 @@ struct Record {
 impl Record {
     async fn run(
         mut self,
-        state: Bytes,
-        mut proposed: mpsc::Receiver<Bytes>,
-        outputs: mpsc::Sender<Output>,
-    ) -> Result<(), mpsc::error::SendError<Output>> {
+        state: Box<Meta>,
+        mut proposed: mpsc::Receiver<Box<Entry>>,
+        outputs: mpsc::Sender<Recorded>,
+    ) -> Result<(), mpsc::error::SendError<Recorded>> {
         outputs.send(Output::Restored { index: 0, data: state }).await?;
         outputs.send(Output::Leader { term: TERM }).await?;
         let mut index = 0;
         while let Some(mut data) = proposed.recv().await {
             index += 1;
-            let mut entry: Entry = serde_json::from_slice(&data).expect("the leader has just written it");
-            if self.record(&mut entry.command).await {
-                data = serde_json::to_vec(&entry).expect("plain data").into();
-            }
+            self.record(&mut data.command).await;
             outputs.send(Output::Applied { index, term: TERM, data }).await?;
         }
         Ok(())
     }
 
-    /// Whether the command became another one.
-    async fn record(&mut self, command: &mut Command) -> bool {
+    /// The command may become another one.
+    async fn record(&mut self, command: &mut Command) {
         match command {
             Command::Deploy { job, at_ms, regions, .. } => {
                 let wanted = regions.values().map(|region| region.incarnation).max().unwrap_or_default();
@@ -133,7 +138,7 @@ impl Record {
                             let reason = "another process runs this job now".to_string();
                             *command =
                                 Command::State { job: job.clone(), at_ms: *at_ms, state: JobState::Failed, reason };
-                            return true;
+                            return;
                         }
                         Err(error) => {
                             tracing::warn!(%error, "the job cannot be deployed again yet");
@@ -146,7 +151,6 @@ impl Record {
             Command::State { state: JobState::Finished, .. } => self.note_end().await,
             _ => {}
         }
-        false
     }
 
     async fn note_end(&self) {

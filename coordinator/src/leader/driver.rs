@@ -2,23 +2,24 @@
 //! the callers. Whatever may take a while runs beside it and comes back as an event.
 
 use super::core::{Config, Core, Effect, Event, Progress, ProposalId, RequestId};
+use super::decisions::{Decisions, Entry, Recorded, Stored};
 use super::mailbox::{Handle, Message, Response, SessionId};
+use super::planning::Planner;
 use super::slow::{self, Division};
 use super::stores::{Place, Stores};
 use crate::access::Caller;
 use crate::audit::{Audit, Author};
 use crate::log::{Log, Output};
 use crate::manifests::savepoint::About;
-use crate::meta::{Command, Meta};
+use crate::meta::Command;
 use crate::planner::Cut;
-use bytes::Bytes;
 use ef_proto::error::{Code, Error};
+use ef_proto::features::Feature;
 use ef_proto::ids::JobId;
 use ef_proto::rpc::Order;
 use ef_proto::wire::generated::control::SubmitRequest;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,18 +55,6 @@ const LAST_SWEEP: Duration = Duration::from_secs(5);
 /// Between two looks whether an earlier sweep has ended.
 const SWEEP_PAUSE: Duration = Duration::from_millis(20);
 
-/// What is recorded: a command, and who waits for it.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Entry {
-    id: u64,
-    /// Of the process that proposed it; another one's numbers mean nothing to us.
-    by: u64,
-    /// Whose call caused it. None: a rule of the leader's.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    author: Option<Author>,
-    pub command: Command,
-}
-
 /// A call that has not been answered.
 struct Waiting {
     caller: Arc<Caller>,
@@ -74,14 +63,13 @@ struct Waiting {
 
 pub struct Leader {
     core: Core,
-    log: Box<dyn Log>,
-    outputs: mpsc::Receiver<Output>,
+    log: Box<dyn Decisions>,
     mailbox: mpsc::Receiver<Message>,
     results: (mpsc::Sender<Event>, mpsc::Receiver<Event>),
     sessions: HashMap<SessionId, mpsc::Sender<Order>>,
     replies: HashMap<RequestId, Waiting>,
     requests: u64,
-    unproposed: VecDeque<Bytes>,
+    unproposed: VecDeque<Box<Entry>>,
     stores: Arc<Stores>,
     /// Jobs whose checkpoints have been moved, and where they are, until the log has it.
     moved: HashMap<JobId, String>,
@@ -92,16 +80,20 @@ pub struct Leader {
     watched: Option<(JobId, watch::Sender<Progress>)>,
     /// Where changes are recorded with their authors.
     audit: Option<Audit>,
+    planner: Planner,
 }
 
 impl Leader {
     pub fn new(log: impl Log + 'static, outputs: mpsc::Receiver<Output>, options: Options) -> (Leader, Handle) {
+        Leader::over(Box::new(Stored { log, outputs }), options)
+    }
+
+    pub(super) fn over(log: Box<dyn Decisions>, options: Options) -> (Leader, Handle) {
         let (messages, mailbox) = mpsc::channel(MAILBOX);
         let core = Core::new(options.config.clone(), SmallRng::seed_from_u64(options.seed), (options.clock)());
         let leader = Leader {
             core,
-            log: Box::new(log),
-            outputs,
+            log,
             mailbox,
             results: mpsc::channel(RESULTS),
             sessions: HashMap::new(),
@@ -115,12 +107,17 @@ impl Leader {
             compacted: 0,
             watched: None,
             audit: None,
+            planner: Planner::Here,
         };
         (leader, Handle::new(messages))
     }
 
     pub fn record_in(&mut self, audit: Audit) {
         self.audit = Some(audit);
+    }
+
+    pub fn plan_with(&mut self, planner: Planner) {
+        self.planner = planner;
     }
 
     /// Shows how the one job of this process stands, and leaves only the checkpoints that it retains behind.
@@ -139,8 +136,8 @@ impl Leader {
         loop {
             let event = tokio::select! {
                 () = &mut stop => break,
-                output = self.outputs.recv() => match output {
-                    Some(output) => self.output(output)?,
+                output = std::future::poll_fn(|context| self.log.poll(context)) => match output {
+                    Some(output) => self.output(output?),
                     None => return Err(Error::new(Code::Internal, "the log's thread has ended")),
                 },
                 Some(event) = self.results.1.recv() => Some(event),
@@ -189,8 +186,8 @@ impl Leader {
         }
     }
 
-    fn output(&mut self, output: Output) -> Result<Option<Event>, Error> {
-        Ok(match output {
+    fn output(&mut self, output: Recorded) -> Option<Event> {
+        match output {
             Output::Leader { term } => {
                 tracing::info!(term, "this coordinator leads");
                 self.find_moved();
@@ -207,14 +204,12 @@ impl Leader {
             }
             Output::Restored { index, data } => {
                 (self.applied, self.compacted) = (index, index);
-                Some(Event::Restored(Box::new(Meta::decode(&data)?)))
+                Some(Event::Restored(data))
             }
             Output::Full(is_full) => Some(Event::Full(is_full)),
-            Output::Applied { index, data, .. } => {
-                let entry: Entry = serde_json::from_slice(&data)
-                    .map_err(|e| Error::corrupt(format!("log entry {index} does not read back: {e}")))?;
+            Output::Applied { index, data: entry, .. } => {
                 self.applied = index;
-                if let Some(author) = &entry.author {
+                if let Some(author) = entry.author.as_ref().filter(|_| Feature::Site.is_built()) {
                     let line = self.core.record(index, author, &entry.command);
                     if let Some(Err(error)) = self.audit.as_mut().map(|audit| audit.write(index, &line)) {
                         tracing::warn!(%error, "the record of changes waits");
@@ -224,12 +219,12 @@ impl Leader {
                 self.step(Event::Applied { id: ProposalId(id), command: entry.command });
                 let recorded = |audit: &mut Option<Audit>| audit.as_mut().is_none_or(|audit| audit.sync().is_ok());
                 if self.applied - self.compacted >= COMPACT_ENTRIES && recorded(&mut self.audit) {
-                    self.log.compact(index, self.core.meta().encode().into());
+                    self.log.compact(index, self.core.meta());
                     self.compacted = index;
                 }
                 None
             }
-        })
+        }
     }
 
     fn message(&mut self, message: Message) -> Event {
@@ -306,6 +301,17 @@ impl Leader {
                     Event::Swept { job, result }
                 });
             }
+            Effect::Copy { .. }
+            | Effect::Dispose { .. }
+            | Effect::Plan { .. }
+            | Effect::Replan { .. }
+            | Effect::Replace { .. }
+            | Effect::Explain { .. }
+            | Effect::Describe { .. }
+                if !Feature::Site.is_built() =>
+            {
+                unreachable!("no request has led to it")
+            }
             Effect::Copy { savepoint, job, epoch, path } => {
                 let (stores, place) = (self.stores.clone(), self.place(&job));
                 let about = self.core.meta().jobs.get(&job).map(|meta| About {
@@ -373,7 +379,8 @@ impl Leader {
     fn division(&self, cut: Option<Cut>) -> Option<Division> {
         let meta = self.core.meta();
         let before = |cut: &Cut| meta.held(&JobId(cut.job.clone())).cloned();
-        cut.map(|cut| Division { before: before(&cut), sites: self.core.known_sites(), cut })
+        let planner = self.planner.clone();
+        cut.map(|cut| Division { before: before(&cut), sites: self.core.known_sites(), cut, planner })
     }
 
     /// Where a job keeps its checkpoints, and by which options.
@@ -404,23 +411,17 @@ impl Leader {
 
     fn propose(&mut self, id: ProposalId, command: Command, author: Option<Author>) {
         let entry = Entry { id: id.0, by: self.options.nonce, author, command };
-        self.unproposed.push_back(serde_json::to_vec(&entry).expect("plain data").into());
+        self.unproposed.push_back(Box::new(entry));
         self.hand_over();
     }
 
     /// Decisions go to the log in their order; what it does not take now waits. Bounded by what is decided while the
     /// disk stands still: no reply, no checkpoint and no deployment goes on before its decision is back.
     fn hand_over(&mut self) {
-        while let Some(bytes) = self.unproposed.front() {
-            if let Err(error) = self.log.propose(bytes.clone()) {
-                if error.code != Code::Unavailable {
-                    tracing::error!(%error, "the log refuses a decision");
-                    self.unproposed.pop_front();
-                    continue;
-                }
-                return;
+        while let Some(entry) = self.unproposed.pop_front() {
+            if let Err(entry) = self.log.propose(entry) {
+                return self.unproposed.push_front(entry);
             }
-            self.unproposed.pop_front();
         }
     }
 

@@ -3,14 +3,17 @@
 
 pub mod alone;
 mod core;
+mod decisions;
 mod driver;
 mod mailbox;
+mod planning;
 mod slow;
 mod stores;
 
 pub use self::core::{Config, Progress};
 pub use driver::{Clock, Leader, Options};
 pub use mailbox::{Handle, Link, Message, Request, Response, SessionId, SourceAt, Told};
+pub use planning::{Planner, plan_here};
 
 /// The rules, for the simulator.
 pub mod rules {

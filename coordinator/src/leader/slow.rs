@@ -2,18 +2,18 @@
 
 use super::core::{Described, Event, RequestId};
 use super::mailbox::Response;
+use super::planning::Planner;
 use super::stores::{Place, Stores};
 use crate::access::Caller;
 use crate::manifests::{replacement, savepoint};
 use crate::meta::{Change, CheckpointRecord, Job, Part, Submitted, Text, hex};
-use crate::planner::{self, Bridges, Cut, Edition, ModelInspector, PlanOptions, Planned, bridges};
+use crate::planner::{Bridges, Cut, Edition, PlanOptions, Planned, bridges};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{Code, Error};
 use ef_proto::ids::{Epoch, JobId, OperatorId};
 use ef_proto::job_config::JobConfig;
 use ef_proto::left::{left, summary};
-use ef_proto::plan::{Model, Operator, Plan};
-use ef_proto::schema::Schema;
+use ef_proto::plan::{Operator, Plan};
 use ef_proto::wire::generated::control::*;
 use ef_store::Options;
 use std::collections::BTreeMap;
@@ -37,55 +37,27 @@ const PLAN_BYTES_MAX: usize = 384 << 10;
 /// What a refusal to lose state ends with.
 const LETS_STATE_GO: &str = "--allow-non-restored-state";
 
-/// What the submitter's inference runtime said of its model files, and what its descriptor files hold: this process has
-/// neither.
-struct Models(BTreeMap<String, Vec<u8>>);
-
-impl ModelInspector for Models {
-    fn inspect(
-        &self,
-        path: &str,
-        _inputs: &Schema,
-        _outputs: &Schema,
-        _options: &BTreeMap<String, String>,
-    ) -> std::result::Result<Model, String> {
-        let model = self.0.get(path);
-        let model =
-            model.ok_or_else(|| format!("nothing is known of `{path}`; submit with `efctl submit`, which reads it"))?;
-        Model::decode(model).map_err(|error| error.message)
-    }
-
-    fn module(&self, path: &str) -> std::result::Result<Vec<u8>, String> {
-        let found = self.0.get(&planner::module_key(path)).cloned();
-        found.ok_or_else(|| format!("nothing is known of `{path}`; submit with `efctl submit`, which reads it"))
-    }
-
-    fn descriptor(&self, path: &str, message: &str) -> std::result::Result<String, String> {
-        let found = self.0.get(&planner::descriptor_key(path, message)).cloned();
-        let found = found.and_then(|text| String::from_utf8(text).ok());
-        found.ok_or_else(|| format!("nothing is known of `{path}`; submit with `efctl submit`, which reads it"))
-    }
-}
-
 /// What a plan is made from.
+#[derive(Default)]
 struct Source {
     sql: String,
     vars: BTreeMap<String, String>,
     models: BTreeMap<String, Vec<u8>>,
     edition: Edition,
+    planner: Planner,
 }
 
 impl Source {
-    fn of(job: &Job) -> Result<Source> {
+    fn of(job: &Job, planner: Planner) -> Result<Source> {
         let damaged = || Error::corrupt("a model in the coordinator's state does not read back");
         let read = |(path, model): (&String, &String)| Ok((path.clone(), hex::decode(model).ok_or_else(damaged)?));
         let models = job.models.iter().map(read).collect::<Result<_>>()?;
-        Ok(Source { sql: job.sql.clone(), vars: job.vars.clone(), models, edition: Edition::default() })
+        Ok(Source { sql: job.sql.clone(), vars: job.vars.clone(), models, edition: Edition::default(), planner })
     }
 
     /// The text of a job, in the edition of the planner that gives the operators and streams that the job has.
-    async fn dated(job: &Job, cut: Option<Cut>) -> Result<Source> {
-        let mut text = Source::of(job)?;
+    async fn dated(job: &Job, cut: Option<Cut>, planner: Planner) -> Result<Source> {
+        let mut text = Source::of(job, planner)?;
         let Ok(plan) = Plan::decode(&job.plan) else { return Ok(text) };
         let streams = job.part.as_ref().map_or(0, |part| part.bridges);
         let fits = |planned: &Planned| {
@@ -113,13 +85,16 @@ impl Source {
         Ok(())
     }
 
-    /// The planner recurses and takes its time: not for the runtime's threads.
     async fn plan(&self, options: PlanOptions) -> Result<Planned> {
-        let options = PlanOptions { edition: self.edition, ..options };
-        let (sql, vars, models) = (self.sql.clone(), self.vars.clone(), Models(self.models.clone()));
-        let work = move || planner::plan_part(&sql, &vars, options, &models).map_err(|e| Error::invalid(e.to_string()));
-        tokio::task::spawn_blocking(work).await.map_err(|e| Error::new(Code::Internal, format!("planning: {e}")))?
+        let options = serde_json::to_string(&PlanOptions { edition: self.edition, ..options }).expect("plain data");
+        let (sql, vars, models) = (self.sql.clone(), self.vars.clone(), self.models.clone());
+        self.planner.plan(PlanRequest { sql, vars, models, options }).await
     }
+}
+
+/// The planner of this place.
+fn planner_of(division: Option<&Division>) -> Planner {
+    division.map(|division| division.planner.clone()).unwrap_or_default()
 }
 
 /// Plans a submission, finds what it starts from, and copies that into the job's root. `from_savepoint` is a path here, and
@@ -138,11 +113,12 @@ pub async fn submit(
     let from = Some(request.from_savepoint).filter(|path| !path.is_empty());
     check_length("SQL", sql.len(), SQL_BYTES_MAX)?;
     let name = if name.is_empty() { "job".to_string() } else { name };
-    let mut text = Source { sql, vars, models, edition: Edition::default() };
+    let planner = planner_of(division.as_ref());
+    let mut text = Source { sql, vars, models, edition: Edition::default(), planner: planner.clone() };
     let cut = division.as_ref().map(|division| division.cut.clone());
     let mut options = PlanOptions { name, parallelism, cut, ..PlanOptions::default() };
     let old = match division.as_ref().and_then(|division| division.before.as_ref()) {
-        Some(before) => Some(Source::dated(before, options.cut.clone()).await?),
+        Some(before) => Some(Source::dated(before, options.cut.clone(), planner.clone()).await?),
         None => None,
     };
     match (&old, &request.part) {
@@ -177,7 +153,7 @@ pub async fn submit(
     }
     let part = places::part(&text, division.as_ref(), request.part.as_ref(), &mut made).await?;
     let saved = match saved.filter(|_| old.is_none() && restored.is_some()) {
-        Some(saved) => Source::dated(&saved, options.cut.clone()).await.ok(),
+        Some(saved) => Source::dated(&saved, options.cut.clone(), planner).await.ok(),
         None => None,
     };
     if let (Some(old), Some(_)) = (old.as_ref().or(saved.as_ref()), &restored) {
@@ -308,7 +284,7 @@ pub async fn replan(id: RequestId, job: Job, request: RescaleJobRequest, cut: Op
     }
     let parallelism = request.parallelism.or(job.parallelism);
     let old = Plan::decode(&job.plan)?;
-    let text = Source::dated(&job, cut.clone()).await?;
+    let text = Source::dated(&job, cut.clone(), Planner::default()).await?;
     let options = PlanOptions {
         name: job.name.clone(),
         parallelism,
@@ -339,10 +315,14 @@ pub async fn replace(
     let SubmitRequest { sql, vars, allow_non_restored_state: lets_state_go, dry_run, models, .. } = request;
     check_length("SQL", sql.len(), SQL_BYTES_MAX)?;
     let parallelism = request.parallelism.or(job.parallelism);
-    let before = Source::dated(&job, division.as_ref().map(|division| division.cut.clone())).await?;
-    let text = Source { sql, vars, models, edition: before.edition };
+    let planner = planner_of(division.as_ref());
+    let before = Source::dated(&job, division.as_ref().map(|division| division.cut.clone()), planner.clone()).await?;
+    let text = Source { sql, vars, models, edition: before.edition, planner };
     let waiting = match &mut division {
         Some(Division { cut, .. }) if cut.is_top() && job.part.is_some() => places::go_on(&before, &text, cut).await?,
+        Some(Division { cut, planner: Planner::Above(_), .. }) => {
+            places::keep_streams(&before, &text, (job.part.as_ref(), request.part.as_ref()), cut).await?
+        }
         _ => Bridges::new(),
     };
     let cut = division.as_ref().map(|division| division.cut.clone());
@@ -407,7 +387,7 @@ pub async fn explain(request: ExplainRequest, division: Option<Division>) -> Res
     let ExplainRequest { sql, name, vars, parallelism, format, models } = request;
     let cut = division.as_ref().map(|division| division.cut.clone());
     let options = PlanOptions { name, parallelism, cut, ..PlanOptions::default() };
-    let source = Source { sql, vars, models, edition: Edition::default() };
+    let source = Source { sql, vars, models, edition: Edition::default(), planner: planner_of(division.as_ref()) };
     let mut made = source.plan(options.clone()).await?;
     let part = places::part(&source, division.as_ref(), None, &mut made).await?;
     let text = places::show(&source, &options, &made.plan, part.as_ref(), division.as_ref(), &format).await?;

@@ -29,6 +29,7 @@ const EVENTS: usize = 16;
 pub fn start(parent: Parent, handle: &Handle, clocks: Clocks, up: watch::Sender<Option<Above>>) -> JoinSet<()> {
     let path = parent.directory.join(WANTED);
     let steward = Steward::new(&parent.site, load(&path));
+    let program = parent.program.clone();
     let (events, heard) = mpsc::channel(EVENTS);
     let (reports, reported) = watch::channel(None);
     let handle = handle.by(Arc::new(Caller::local(PARENT)));
@@ -52,7 +53,12 @@ pub fn start(parent: Parent, handle: &Handle, clocks: Clocks, up: watch::Sender<
             for action in steward.step(event, steady()) {
                 match action {
                     Action::Report(state) => drop(reports.send_replace(Some(state))),
-                    question => asked = Some(Box::pin(ask(question, handle.clone(), path.clone()))),
+                    mut question => {
+                        if let (Action::Submit(request), Some(program)) = (&mut question, &program) {
+                            program.give_values(request);
+                        }
+                        asked = Some(Box::pin(ask(question, handle.clone(), path.clone())));
+                    }
                 }
             }
         }
@@ -63,6 +69,14 @@ pub fn start(parent: Parent, handle: &Handle, clocks: Clocks, up: watch::Sender<
 /// Whether the site has jobs from above.
 pub(super) fn has_jobs(directory: &Path) -> bool {
     !load(&directory.join(WANTED)).jobs.is_empty()
+}
+
+/// Changes the list of wanted jobs on the disk, before the steward reads it.
+pub(super) fn change_wanted(directory: &Path, change: impl FnOnce(&mut Wanted)) -> Result<(), Error> {
+    let path = directory.join(WANTED);
+    let mut wanted = load(&path);
+    change(&mut wanted);
+    write_private(&path, &serde_json::to_string(&wanted).expect("plain data"))
 }
 
 /// A list that cannot be read is as good as none: jobs run on, and the parent sends it again.

@@ -4,6 +4,8 @@
 mod driver;
 mod link;
 mod parent;
+mod planner;
+mod program;
 mod relay;
 mod steward;
 #[cfg(test)]
@@ -11,4 +13,6 @@ mod tests;
 
 pub use driver::start;
 pub use parent::{Given, Parent};
+pub use planner::planner;
+pub use program::Program;
 pub use relay::Relay;

@@ -1,7 +1,8 @@
 //! The flags about the coordinator above this one, and what the connection needs of them. They are remembered in the data
 //! directory, so that later starts need no flag.
 
-use super::driver::has_jobs;
+use super::driver::{change_wanted, has_jobs};
+use super::program::Program;
 use ef_proto::error::{Code, Error};
 use ef_proto::place::{Tier, check_site};
 use ef_tls::member::{self, Clocks, Keeper, Kept, Member, Newcomer, Reach, passes};
@@ -38,6 +39,8 @@ pub struct Parent {
     /// Names this start, and the one before.
     pub(super) boot: u64,
     pub(super) before: u64,
+    /// Of a device.
+    pub(super) program: Option<Program>,
     access: Access,
 }
 
@@ -120,7 +123,7 @@ impl Given {
             kept.coordinator.clone_from(&urls);
             kept.save(&directory)?;
         }
-        Ok(Some(Parent { site, tier, labels, urls, directory, boot, before: known.boot, access }))
+        Ok(Some(Parent { site, tier, labels, urls, directory, boot, before: known.boot, program: None, access }))
     }
 }
 
@@ -158,6 +161,14 @@ fn check_name(name: &str, site: &str) -> Result<(), Error> {
 }
 
 impl Parent {
+    /// Makes the site a device that runs this program, which may be another one than at the last start.
+    pub fn run_program(&mut self, program: Program) -> Result<(), Error> {
+        let directory = &self.directory;
+        program.settle(directory, |change| change_wanted(directory, change))?;
+        self.program = Some(program);
+        Ok(())
+    }
+
     /// What the site proves itself with; None without TLS. Joins if that is still to be done. An error is the parent's answer.
     pub(super) async fn member(&mut self, clocks: &Clocks) -> Result<Option<Member>, Error> {
         let (directory, name) = (self.directory.clone(), self.site.clone());

@@ -25,6 +25,8 @@ const REPORT_MS_MAX: u64 = 600_000;
 const PAUSE_MS_MIN: u64 = 1_000;
 const PAUSE_MS_MAX: u64 = 60_000;
 
+const OWN_TEXT: &str = "runs the text of its program, which is not the one submitted here";
+
 /// What the parent wants, as it is on the disk.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -54,6 +56,9 @@ pub struct Text {
     pub stop: bool,
     /// The job is to keep its state, and not to run.
     pub hold: bool,
+    /// The hash of the parent's text, if the request has that of a device's program in its place.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaced: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -159,7 +164,7 @@ pub struct Steward {
 
 impl Text {
     /// The revision that runs.
-    fn runs(&self) -> u32 {
+    pub(super) fn runs(&self) -> u32 {
         if self.here.is_empty() { self.before } else { self.revision }
     }
 
@@ -425,6 +430,9 @@ impl Steward {
         };
         let reason = match (trouble, here) {
             (Some(trouble), _) if text.here.is_empty() => trouble.reason.clone(),
+            (_, Some(here)) if text.replaced.is_some() && !text.here.is_empty() && here.reason.is_empty() => {
+                OWN_TEXT.into()
+            }
             (_, Some(here)) if !text.here.is_empty() || !has_ended(here) => here.reason.clone(),
             _ => String::new(),
         };

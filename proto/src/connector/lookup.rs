@@ -187,6 +187,15 @@ impl LookupOptions {
 }
 
 impl LookupConnector {
+    /// The value of `'connector'`.
+    pub fn name(&self) -> &str {
+        match self {
+            LookupConnector::Redis(_) => "redis",
+            LookupConnector::Http(_) => "http",
+            LookupConnector::Described(lookup) => &lookup.connector.name,
+        }
+    }
+
     /// The connector and format of a table that is looked up. `physical`: all columns that it has.
     pub fn parse(options: &mut Options, physical: &Schema) -> Result<(LookupConnector, Option<Format>), OptionError> {
         const EXPECTED: &str = "'redis' or 'http' (for a table that is looked up)";

@@ -76,7 +76,12 @@ fn wait<T>(work: impl Future<Output = T>) -> T {
 }
 
 fn division(meta: &Meta, cut: Option<Cut>) -> Option<Division> {
-    cut.map(|cut| Division { before: meta.held(&JobId(cut.job.clone())).cloned(), sites: meta.sites.clone(), cut })
+    cut.map(|cut| Division {
+        before: meta.held(&JobId(cut.job.clone())).cloned(),
+        sites: meta.sites.clone(),
+        cut,
+        planner: Default::default(),
+    })
 }
 
 pub fn submit(

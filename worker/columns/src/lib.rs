@@ -5,4 +5,5 @@ pub mod expr;
 pub mod frame;
 pub mod keys;
 pub mod module;
+pub mod select;
 pub mod time;

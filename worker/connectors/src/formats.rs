@@ -7,6 +7,7 @@ use crate::error::Result;
 use crate::format::encode::{self, Encoder};
 use crate::format::{self, Decoder, SchemaRegistry};
 use ef_proto::connector::{AvroConfluent, Format};
+use ef_proto::features::Feature;
 use ef_proto::schema::Schema;
 
 #[cfg(feature = "schema-registry")]
@@ -15,6 +16,7 @@ mod registry;
 /// The decoder of a source's subtask. `schema`: the columns to decode, with `_op` last for a changelog.
 pub fn decoder(format: &Format, schema: &Schema, place: &Place) -> Result<Box<dyn Decoder>> {
     match format {
+        Format::AvroConfluent(_) if !Feature::Avro.is_built() => Err(Feature::Avro.missing()),
         Format::AvroConfluent(options) => format::registered(options, schema, registry(options, place)?),
         format => format::decoder(format, schema),
     }
@@ -23,6 +25,9 @@ pub fn decoder(format: &Format, schema: &Schema, place: &Place) -> Result<Box<dy
 /// The encoder of a sink's subtask. For `avro-confluent` it registers the schema first. `schema` is without `_op`.
 pub fn encoder(format: &Format, schema: &Schema, changelog: bool, place: &Place) -> Result<Box<dyn Encoder>> {
     let Format::AvroConfluent(options) = format else { return encode::encoder(format, schema, changelog) };
+    if !Feature::Avro.is_built() {
+        return Err(Feature::Avro.missing());
+    }
     let in_table = |what: String| crate::error::Error::invalid(format!("table `{}`: {what}", place.table));
     let subject =
         options.subject.as_deref().ok_or_else(|| in_table("a sink without 'avro-confluent.subject'".into()))?;

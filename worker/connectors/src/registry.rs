@@ -7,6 +7,7 @@ use crate::connector::Opening;
 use crate::error::Result;
 use crate::parse::connector;
 use ef_proto::connector::{DescribedSource, SourceConnector};
+use ef_proto::features::Feature;
 use ef_proto::plan;
 
 /// One subtask of a source. `restored`: the positions of all old subtasks; none at a fresh start. `clock`: for pacing
@@ -28,6 +29,7 @@ pub fn source(source: &plan::Source, place: &Place, restored: &[Vec<u8>], clock:
             let opening = Opening::new(&source.table, settings, false, place);
             connector(&settings.name)?.open_source(opening, source, restored, clock)
         }
+        SourceConnector::Bridge(_) if !Feature::Site.is_built() => Err(Feature::Site.missing()),
         SourceConnector::Bridge(options) => Ok(Box::new(BridgeSource::new(source, options, place, restored, clock)?)),
         #[cfg(not(all(feature = "kafka", feature = "mqtt")))]
         #[allow(unreachable_patterns, reason = "those that this build has are above")]

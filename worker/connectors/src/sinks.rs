@@ -16,6 +16,7 @@ use crate::connector::Opening;
 use crate::error::{Code, Error, Result};
 use crate::parse::connector;
 use ef_proto::connector::{DescribedSink, SinkConnector};
+use ef_proto::features::Feature;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
 use std::collections::BTreeMap;
@@ -87,6 +88,7 @@ pub fn sink(
             let opening = Opening::new(&spec.table, settings, spec.changelog, place);
             connector(&settings.name)?.open_sink(opening, spec, schema, restore)?
         }
+        SinkConnector::Bridge(_) if !Feature::Site.is_built() => return Err(Feature::Site.missing()),
         SinkConnector::Bridge(options) => Box::new(BridgeSink::open(options, schema, place, &restore)?),
         #[cfg(not(all(feature = "http", feature = "kafka", feature = "mqtt", feature = "redis")))]
         #[allow(unreachable_patterns, reason = "those that this build has are above")]

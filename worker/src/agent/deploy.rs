@@ -21,6 +21,7 @@ use crate::task::{
 };
 use crate::time::Pause;
 use ef_proto::checkpoint::{Manifest, OperatorState, SubtaskState};
+use ef_proto::features::Feature;
 use ef_proto::ids::{DeploymentId, OperatorId, SubtaskId};
 use ef_proto::job_config::JobConfig;
 use ef_proto::keys::range_of;
@@ -397,6 +398,7 @@ impl<'a> Builder<'a> {
             Body::Sink(sink.map_err(named)?)
         } else {
             let operator = match &op.kind {
+                OperatorKind::LookupJoin(_) if !Feature::Joins.is_built() => Err(Feature::Joins.missing()),
                 OperatorKind::LookupJoin(spec) => {
                     let filled = self.values.lookup(op.id, spec).map_err(named)?;
                     let spec = filled.as_ref();

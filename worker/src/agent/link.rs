@@ -7,6 +7,7 @@
 
 use crate::error::causes;
 use ef_proto::error::{Code, Error};
+use ef_proto::features::CLUSTER;
 use ef_proto::rpc::{Order, OrderBody, Report};
 use ef_proto::wire::generated::agent as wire;
 use ef_proto::wire::generated::agent::agents_client::AgentsClient;
@@ -90,6 +91,7 @@ pub(super) struct Line {
 pub(super) fn dial(coordinator: Coordinator, seed: u64) -> mpsc::Receiver<Event> {
     let (events, receiver) = mpsc::channel(ORDERS);
     match coordinator {
+        Coordinator::At(_) | Coordinator::Known(..) if !CLUSTER => unreachable!("a program has its own coordinator"),
         Coordinator::At(urls) => drop(tokio::spawn(run(urls, None, SmallRng::seed_from_u64(seed), events))),
         Coordinator::Known(urls, member) => {
             drop(tokio::spawn(run(urls, Some(member), SmallRng::seed_from_u64(seed), events)));

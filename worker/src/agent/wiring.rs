@@ -10,6 +10,7 @@ use crate::exchange::{
     self, Channel, Compression, Dial, Encoder, Gate, Inbound, Incoming, Outlet, Registration, Sender, gate,
 };
 use crate::task::Control;
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::{OperatorId, SubtaskId, WorkerId};
 use ef_proto::plan::{self, Edge, Operator, Output, Plan, Tasks};
 use ef_proto::rpc::Placement;
@@ -65,7 +66,7 @@ impl Wiring {
             wiring.senders.insert(root, gate.sender(0));
             wiring.gates.insert(root, (gate, inputs));
         }
-        let registration = match &with.exchange {
+        let registration = match with.exchange.as_ref().filter(|_| CLUSTER) {
             Some(exchange) => Some(exchange.register(&with.id, inbound)?),
             None => None,
         };
@@ -149,7 +150,7 @@ impl Wiring {
                 channels.push(Channel::Local(self.senders[&task].on_channel(channel)));
                 continue;
             }
-            let Some(exchange) = &with.exchange else {
+            let Some(exchange) = with.exchange.as_ref().filter(|_| CLUSTER) else {
                 return Err(Error::new(
                     Code::Internal,
                     format!("task {task} is placed on worker {worker}, but there is no way to other workers here"),

@@ -4,6 +4,7 @@ use super::local::Sender;
 use super::outlet::Remote;
 use crate::error::Error;
 use crate::frame::Frame;
+use ef_proto::features::CLUSTER;
 
 /// Why a frame was not taken.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +25,7 @@ impl<C> Channel<C> {
     pub fn send(&self, frame: Frame) -> Result<(), SendError> {
         match self {
             Channel::Local(sender) => sender.send(frame).map_err(|_| SendError::Closed),
+            Channel::Remote(_) if !CLUSTER => unreachable!("a program has one worker"),
             Channel::Remote(remote) => remote.send(frame),
         }
     }

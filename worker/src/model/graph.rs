@@ -131,6 +131,11 @@ impl Graph {
     }
 }
 
+/// Whether a model file runs only with the feature `onnx`.
+pub fn needs_tract(bytes: &[u8]) -> bool {
+    !Graph::decode(bytes).is_ok_and(|graph| matches!(graph.engine, Engine::Rows(_)))
+}
+
 #[cfg(feature = "onnx")]
 fn other_engine(bytes: &[u8], graph: &onnx::Graph) -> std::result::Result<Engine, String> {
     super::tract::Engine::new(bytes, graph).map(|engine| Engine::Tract(Box::new(engine)))

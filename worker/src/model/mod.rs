@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 mod binding;
+pub mod carried;
 mod graph;
 mod onnx;
 mod rows;
@@ -22,6 +23,7 @@ mod tests;
 mod tract;
 mod trees;
 
+pub use graph::needs_tract;
 pub use runner::{Runner, inspect};
 
 /// A larger file is refused: it would be read into memory by every subtask.

@@ -5,6 +5,7 @@
 
 use super::BATCH_ROWS_DEFAULT;
 use super::binding::{self, Bound, Column, Feed};
+use super::carried;
 use super::graph::{Graph, Plan};
 use super::tensor::{Kind, Tensor};
 use crate::error::{Code, Context, Error, Result};
@@ -100,7 +101,13 @@ pub struct Runner {
 impl Runner {
     /// Loads the file that was checked at plan time, and no other, and warms it up.
     pub fn load(model: &Model) -> Result<Runner> {
-        let graph = Graph::read(Path::new(&model.path))?;
+        let graph = match carried::bytes(&model.digest) {
+            Some(bytes) => {
+                let what = || format!("model `{}` inside this program", model.name);
+                Graph::decode(&bytes.invalid(what)?).invalid(what)?
+            }
+            None => Graph::read(Path::new(&model.path))?,
+        };
         if graph.digest != model.digest {
             return Err(Error::invalid(format!(
                 "model `{}`: file `{}` has changed since the job was planned ({} then, {} now); submit the job again",

@@ -17,9 +17,9 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{ArrayRef, Int8Array, RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
-use arrow_select::concat::concat;
 use arrow_select::take::take;
 use changed::mark_changes;
+use ef_columns::select::concat;
 use ef_proto::plan::{self, Aggregate};
 use ef_proto::schema::{RowKind, Schema};
 

@@ -5,6 +5,7 @@
 //! task forwards watermarks itself, after the operator has sent the rows that they release.
 
 use crate::error::{Code, Error, Result};
+use ef_proto::features::Feature;
 use ef_proto::plan::{OperatorKind, Window};
 use ef_proto::schema::{DataType, Schema};
 use std::ops::Range;
@@ -74,6 +75,16 @@ pub fn build(
 ) -> Result<Box<dyn Operator>> {
     let input = |i: usize| inputs.get(i).ok_or_else(|| Error::new(Code::Internal, format!("input {i} is missing")));
     Ok(match kind {
+        OperatorKind::Join(_) | OperatorKind::WindowJoin(_) | OperatorKind::TemporalJoin(_)
+            if !Feature::Joins.is_built() =>
+        {
+            return Err(Feature::Joins.missing());
+        }
+        OperatorKind::Over(_) | OperatorKind::TopN(_) if !Feature::Ranks.is_built() => {
+            return Err(Feature::Ranks.missing());
+        }
+        OperatorKind::Match(_) if !Feature::Patterns.is_built() => return Err(Feature::Patterns.missing()),
+        OperatorKind::Predict(_) if !Feature::Trees.is_built() => return Err(Feature::Trees.missing()),
         OperatorKind::Calc(spec) => Box::new(Calc::new(spec, input(0)?, output)?),
         OperatorKind::WindowAssign(spec) => Box::new(WindowAssign::new(spec, input(0)?, output)?),
         OperatorKind::WindowAggregate(spec) if matches!(spec.window, Window::Session { .. }) => {

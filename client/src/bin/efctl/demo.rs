@@ -2,8 +2,9 @@
 //! planted faults were found.
 
 use super::exit::{self, Exit};
-use super::live;
-use super::run::{finish, start_log};
+use super::run::start_log;
+use ef_client::cli::live;
+use ef_client::cli::run::finish;
 use ef_client::embedded::{self, Resume, RunOptions};
 use ef_client::output::tell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,6 @@
 //! What names a job that is still a file: its text, its variables, its parallelism.
 
+use ef_client::cli::key_value;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -13,13 +14,6 @@ pub struct JobArgs {
     /// Parallel subtasks of each operator (default: SET 'parallelism.default', or 1)
     #[arg(short = 'p', long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub parallelism: Option<u32>,
-}
-
-fn key_value(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((key, value)) if !key.is_empty() => Ok((key.to_string(), value.to_string())),
-        _ => Err(format!("`{text}` is not KEY=VALUE")),
-    }
 }
 
 pub struct Read {
@@ -38,6 +32,12 @@ impl JobArgs {
         let sql = std::fs::read_to_string(&self.file).map_err(|e| format!("cannot read {path}: {e}"))?;
         let name = self.file.file_stem().map_or_else(|| "job".into(), |stem| stem.to_string_lossy().into_owned());
         Ok(Read { sql, name })
+    }
+
+    /// Whether `path` is the job's file.
+    #[cfg(feature = "small")]
+    pub fn is_file(&self, path: &std::path::Path) -> bool {
+        path.canonicalize().is_ok_and(|path| self.file.canonicalize().is_ok_and(|file| file == path))
     }
 
     pub fn vars(&self) -> BTreeMap<String, String> {

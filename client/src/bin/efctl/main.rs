@@ -1,7 +1,9 @@
 //! `efctl`: the only tool a user needs. One file a command; what a command ends with, and the exit code of that, is in
-//! `exit.rs`.
+//! `ef_client::cli::exit`. The same file is `ef-coordinator` and `ef-worker` under these names, and a job's program when it has one.
 
 mod audit;
+#[cfg(feature = "small")]
+mod build;
 mod ca;
 mod cancel;
 mod checkpoint;
@@ -17,13 +19,10 @@ mod delete;
 mod demo;
 mod describe;
 mod events;
-mod exit;
 #[cfg(feature = "small")]
 mod explain;
 mod get;
 mod job;
-#[cfg(feature = "small")]
-mod live;
 mod login;
 mod logs;
 #[cfg(not(feature = "embedded"))]
@@ -49,7 +48,7 @@ mod worker;
 
 use clap::{Parser, Subcommand};
 use connection::Connection;
-use exit::Exit;
+use ef_client::cli::exit::{self, Exit};
 use session::Session;
 use std::process::ExitCode;
 
@@ -75,6 +74,12 @@ enum Command {
     #[cfg(not(feature = "small"))]
     #[command(hide = true)]
     Run(missing::Args),
+    /// Make one small program of a SQL file, which runs without efctl
+    #[cfg(feature = "small")]
+    Build(build::Args),
+    #[cfg(not(feature = "small"))]
+    #[command(hide = true)]
+    Build(missing::Args),
     /// Show the operator graph of a SQL file without running it
     #[cfg(feature = "small")]
     Explain(explain::Args),
@@ -206,8 +211,22 @@ impl Remote {
 }
 
 fn main() -> ExitCode {
+    #[cfg(feature = "small")]
+    if let Some(ended) = ef_client::program::main() {
+        return ended;
+    }
+    #[cfg(feature = "embedded")]
+    match std::env::args_os().next().as_deref().and_then(|path| std::path::Path::new(path).file_name()?.to_str()) {
+        Some("ef-coordinator") => return ef_coordinator::program::main(),
+        Some("ef-worker") => return ef_worker::program::main(),
+        _ => {}
+    }
     let cli = Cli::parse();
     let ended = match cli.command {
+        #[cfg(feature = "small")]
+        Command::Build(args) => build::run(args),
+        #[cfg(not(feature = "small"))]
+        Command::Build(_) => Err(missing::run("build")),
         #[cfg(feature = "small")]
         Command::Run(args) => run::run(args),
         #[cfg(feature = "small")]

@@ -2,38 +2,25 @@
 //! worker and, unless it is elsewhere, the state store are in its data directory: killed at any moment, it goes on where it
 //! was.
 
-mod code;
-mod disk;
-
 use super::exit::Exit;
-use disk::Disk;
-use ef_client::embedded::here;
 use ef_client::output::print;
-use ef_client::resources;
-use ef_coordinator::flags::{Place, Tls};
+use ef_client::service::{self, Budget, Service};
+use ef_coordinator::flags::{Place, Tls, state_place};
 use ef_coordinator::leader::Config;
-use ef_coordinator::process::{Coordinator, Options, state_place};
-use ef_proto::error::{Code, Error};
+use ef_coordinator::process::{Coordinator, Options};
+use ef_proto::error::Error;
 use ef_proto::place::Tier;
-use ef_proto::rpc::Hello;
 use ef_tls::{Way, inside};
-use ef_worker::agent::{Home, Host, Logs, nonce};
+use ef_worker::agent::Logs;
 use ef_worker::clock::Clock;
-use ef_worker::config::{self, Bugs, Positions};
 use ef_worker::connector::Bridges;
-use ef_worker::secrets::Secrets;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::signal::unix::{SignalKind, signal};
 use tonic::transport::Server;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{EnvFilter, fmt};
-
-/// By then the start is over, and most of its code is not needed again.
-const STARTED: Duration = Duration::from_secs(3);
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -70,10 +57,6 @@ pub struct Args {
     tls: Tls,
 }
 
-/// For the project's own tests: publish before the checkpoint has completed; sources do not go back to their checkpoint.
-const TEST_COMMIT_EARLY: &str = "EDGEFLOW_TEST_COMMIT_BEFORE_COMPLETION";
-const TEST_SKIP_REPLAY: &str = "EDGEFLOW_TEST_SKIP_REPLAY";
-
 pub fn run(args: Args) -> Result<(), Exit> {
     let clock = Arc::new(Clock::new());
     let logs = Logs::new(clock.clone());
@@ -81,39 +64,18 @@ pub fn run(args: Args) -> Result<(), Exit> {
     // What cannot be written is let go: by default the library says so on standard error, and panics if it cannot.
     let stderr = fmt::layer().with_writer(std::io::stderr).log_internal_errors(false).with_filter(filter);
     tracing_subscriber::registry().with(stderr).with(logs.clone().with_filter(LevelFilter::INFO)).init();
-    match ef_store::raise_descriptors() {
-        Ok(most) => tracing::info!("{most} files and connections may be open at a time"),
-        Err(error) => tracing::warn!(%error, "the limit of open files stays as it is"),
-    }
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let runtime = runtime.map_err(|error| Exit::Failed(format!("cannot start the runtime: {error}")))?;
-    let ended = runtime.block_on(serve(args, clock, logs));
-    runtime.shutdown_timeout(Duration::from_millis(500));
-    ended.map_err(|error| match error.code {
-        Code::Invalid => Exit::Usage(error.message),
-        _ => Exit::Failed(error.message),
-    })
+    service::run(tokio::runtime::Builder::new_multi_thread().worker_threads(2), serve(args, clock, logs))
 }
 
 async fn serve(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<(), Error> {
-    let unavailable = |what: &str, e: std::io::Error| Error::new(Code::Unavailable, format!("{what}: {e}"));
-    let handler = |kind| signal(kind).map_err(|e| unavailable("cannot handle signals", e));
-    let (mut terminate, mut interrupt) = (handler(SignalKind::terminate())?, handler(SignalKind::interrupt())?);
-    // With a handler a file that may grow no further is an error of the write, and not the end of the process.
-    drop(handler(SignalKind::from_raw(libc::SIGXFSZ))?);
-    let memory_bytes = config::memory_bytes(args.memory.as_deref(), resources::machine_memory_bytes())?;
-    let disk = Disk::open(&args.data_dir, args.disk.as_deref())?;
-    let mut home = Home::open(&args.data_dir.join("worker"))?;
-    home.room = disk.room.clone();
+    let budget = Budget { memory: args.memory.as_deref(), disk: args.disk.as_deref(), slots: args.slots };
+    let mut service = Service::open(&args.data_dir, budget, clock, logs)?;
     let state = state_place(&args.state.map_or_else(|| args.data_dir.join("state"), PathBuf::from))?;
-    let nonce = nonce();
+    let nonce = service.nonce;
     let labels = args.place.labels.read()?;
     let given = args.place.given(labels.clone(), args.tls.files(), args.insecure);
     let parent = given.settle(&args.data_dir, nonce).await?;
-    if parent.is_some() {
-        disk.tell();
-    }
-    tokio::spawn(disk.watch());
+    service.watch_disk(parent.as_ref());
     // With a parent the coordinator is in a place; the worker is where the coordinator is.
     let (tier, site, labels) = match &parent {
         Some(parent) => (parent.tier, parent.site.clone(), parent.labels.clone()),
@@ -122,8 +84,8 @@ async fn serve(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<(), Error> {
     let config = Config {
         tier,
         site: parent.as_ref().map(|parent| parent.site.clone()).unwrap_or_default(),
-        rows_site: site.clone(),
-        labels: labels.clone(),
+        rows_site: site,
+        labels,
         ..Config::new(state)
     };
     // Rows between the worker's bridges and the coordinator need no port.
@@ -131,7 +93,7 @@ async fn serve(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<(), Error> {
     let (relay, relay_within) = inside();
     let bridges = Bridges::new(Some((Way::Inside(relay), vec!["http://coordinator".into()])));
     tokio::spawn(Server::builder().add_service(bridges.service()).serve_with_incoming(sources_within));
-    let (time, wall) = (clock.clone(), clock.clone());
+    let clocks = service.clocks();
     let mut coordinator = Coordinator::start(Options {
         listen: args.listen,
         http: args.http,
@@ -141,67 +103,20 @@ async fn serve(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<(), Error> {
         lives: args.tls.lives(),
         names: args.tls.name,
         data_dir: args.data_dir,
-        config,
-        clock: Arc::new(move || time.steady_ms()),
-        wall: Arc::new(move || wall.now_ms().max(0) as u64),
+        config: config.clone(),
+        clock: clocks.steady,
+        wall: clocks.wall,
         nonce,
         parent,
         local: Some(Way::Inside(sources)),
         inside: Some(relay_within),
     })
     .await?;
-    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
-    let identity = Hello {
-        worker: home.id()?,
-        boot: nonce,
-        version: env!("CARGO_PKG_VERSION").into(),
-        tier,
-        site,
-        labels,
-        slots: args.slots.unwrap_or(4 * cores),
-        memory_bytes,
-        data_address: String::new(),
-        term: 0,
-        deployments: Vec::new(),
-    };
-    let time = clock.clone();
-    let worker = Host {
-        home,
-        identity,
-        coordinator: here(coordinator.handle.clone()),
-        clock,
-        task_clock: Arc::new(move || time.now_ms()),
-        logs,
-        exchange: None,
-        bridges,
-        secrets: Secrets::given(args.secrets_dir),
-        resumable: true,
-        seen: None,
-        bugs: Bugs {
-            commit_early: std::env::var_os(TEST_COMMIT_EARLY).is_some(),
-            skip_replay: std::env::var_os(TEST_SKIP_REPLAY).map(|_| Positions::default()),
-            ..Bugs::default()
-        },
-    };
     let line = format!("{}\n", coordinator.ready);
     // The process that started this one may have closed the pipe; the service works on.
     let mut ready = move || drop(print(&line));
-    tokio::spawn(async {
-        tokio::time::sleep(STARTED).await;
-        code::release();
-    });
-    let mut failure = None;
-    let ended = worker.run(&mut ready, async {
-        failure = tokio::select! {
-            _ = terminate.recv() => None,
-            _ = interrupt.recv() => None,
-            error = coordinator.ended() => Some(error),
-        };
-    });
-    let left = ended.await?;
-    if left > 0 {
-        tracing::warn!("the tasks of {left} deployments have not left; they end with the process");
-    }
+    let leader = (&config, coordinator.handle.clone());
+    let ended = service.work(leader, bridges, args.secrets_dir, &mut ready, coordinator.ended()).await;
     coordinator.stop().await;
-    failure.map_or(Ok(()), Err)
+    ended
 }

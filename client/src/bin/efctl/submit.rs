@@ -115,8 +115,6 @@ pub struct Planned {
 
 #[cfg(feature = "small")]
 pub fn plan(mut sql: String, file: String, named: Option<String>, job: &JobArgs) -> Result<Planned, Exit> {
-    use prost::Message;
-
     let is_named = named.is_some();
     let given = named.unwrap_or(file);
     let planned = ef_client::embedded::plan_with_models(&sql, &job.vars(), &given, job.parallelism);
@@ -128,18 +126,7 @@ pub fn plan(mut sql: String, file: String, named: Option<String>, job: &JobArgs)
         sql.push_str(&format!("\n;\nSET 'pipeline.name' = '{}';\n", given.replace('\'', "''")));
         name = given;
     }
-    let mut models = BTreeMap::new();
-    for (path, model) in files.models {
-        let message = ef_proto::wire::generated::plan::Model::from(&model).encode_to_vec();
-        // A submission has one description of each file.
-        if models.insert(path.clone(), message.clone()).is_some_and(|other| other != message) {
-            return Err(Exit::Usage(format!(
-                "two models declare different columns or options for the file `{path}`; give one of them a copy of the file"
-            )));
-        }
-    }
-    models.extend(files.modules);
-    models.extend(files.descriptors.into_iter().map(|(key, descriptor)| (key, descriptor.into_bytes())));
+    let models = files.for_submission().map_err(Exit::Usage)?;
     Ok(Planned { sql, name, models, told: files.notices })
 }
 

@@ -41,6 +41,7 @@ use crate::meta::{Change, Command, Meta, Submitted};
 use crate::planner::Cut;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{Code, Error};
+use ef_proto::features::Feature;
 use ef_proto::ids::{Epoch, JobId, WorkerId};
 use ef_proto::place::Tier;
 use ef_proto::rpc::{Hello, Order, Report};
@@ -390,6 +391,11 @@ impl Core {
             Event::Report { worker, session, report } => self.report(worker, session, report, now),
             Event::Disconnected { worker, session } => self.workers.disconnected(&worker, session, now),
             Event::Request { id, request } => self.request(id, request, now),
+            Event::Planned { .. } | Event::Replanned { .. } | Event::Copied { .. } | Event::Disposed { .. }
+                if !Feature::Site.is_built() =>
+            {
+                unreachable!("no request has led to it")
+            }
             Event::Planned { id, dry_run, submitted, response } => self.planned(id, dry_run, *submitted, response),
             Event::Replanned { id, job, dry_run, change, response } => {
                 self.replanned(id, &job, dry_run, *change, response, now);

@@ -6,6 +6,7 @@ use crate::access::PARENT;
 use crate::leader::mailbox::{Request, Response};
 use crate::meta::{Change, Command, Job, JobState, Parts, Pending, Savepoint, Stopping, Submitted};
 use ef_proto::error::{Code, Error};
+use ef_proto::features::Feature;
 use ef_proto::ids::{JobId, WorkerId};
 use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control::*;
@@ -16,9 +17,25 @@ type Result<T> = std::result::Result<T, Error>;
 
 impl Core {
     pub(super) fn request(&mut self, id: RequestId, request: Request, now: u64) {
-        if let Err(error) = self.try_request(id, request, now) {
-            self.reply(id, Err(error));
+        let answer = match request {
+            _ if Feature::Site.is_built() => match self.try_request(id, request, now) {
+                Ok(()) => return,
+                Err(error) => Err(error),
+            },
+            // A program without a parent has no API. It asks only whether its leader leads, and for a last checkpoint.
+            Request::Suspend(request) => self.suspend(&request.job, now),
+            _ => Ok(Response::Done),
+        };
+        self.reply(id, answer);
+    }
+
+    fn suspend(&mut self, job: &str, now: u64) -> Result<Response> {
+        let job = self.in_state(job, &[JobState::Running], "suspend")?.id.clone();
+        if let Some(run) = self.runs.get_mut(&job) {
+            run.suspension = Suspension::AwaitsCheckpoint;
         }
+        self.request_checkpoint(&job, now);
+        Ok(Response::TriggerCheckpoint(TriggerCheckpointResponse { job: job.0 }))
     }
 
     fn try_request(&mut self, id: RequestId, request: Request, now: u64) -> Result<()> {
@@ -70,14 +87,7 @@ impl Core {
                 }
                 Response::TriggerCheckpoint(TriggerCheckpointResponse { job: job.0 })
             }
-            Request::Suspend(request) => {
-                let job = self.in_state(&request.job, &[JobState::Running], "suspend")?.id.clone();
-                if let Some(run) = self.runs.get_mut(&job) {
-                    run.suspension = Suspension::AwaitsCheckpoint;
-                }
-                self.request_checkpoint(&job, now);
-                Response::TriggerCheckpoint(TriggerCheckpointResponse { job: job.0 })
-            }
+            Request::Suspend(request) => self.suspend(&request.job, now)?,
             Request::ListCheckpoints(request) => Response::Checkpoints(self.list_checkpoints(&request.job)?),
             Request::DescribeCheckpoint(request) => {
                 let job = self.job(&request.job)?;

@@ -2,6 +2,7 @@
 //! to read.
 
 use super::{Result, Source};
+use crate::leader::planning::Planner;
 use crate::meta::{Job, Part, Site, everywhere};
 use crate::planner::bridges::{self, Bridges};
 use crate::planner::{self, Cut, PlanOptions, Planned, VERSION};
@@ -24,6 +25,7 @@ pub struct Division {
     pub sites: BTreeMap<String, Site>,
     /// The job whose parts at the sites go on.
     pub before: Option<Job>,
+    pub planner: Planner,
 }
 
 /// What is remembered of the division. None: all of the text is run here. `given`: by the coordinator above, which reads what
@@ -244,6 +246,33 @@ pub async fn go_on(old: &Source, new: &Source, cut: &mut Cut) -> Result<Bridges>
     cut.continued.extend(bridges::continued(&old, &new.bridges));
     cut.columns = columns;
     Ok(old)
+}
+
+/// As [`go_on`] at a device, whose program may bring a text that the coordinators above do not have. They read the streams of
+/// their own text, so the new one must send these. The parts: the one that runs, and the one that the parent wants.
+pub async fn keep_streams(
+    old: &Source,
+    new: &Source,
+    (runs, wanted): (Option<&Part>, Option<&control::Part>),
+    cut: &mut Cut,
+) -> Result<Bridges> {
+    let (Some(runs), Some(wanted)) = (runs, wanted) else { return Ok(Bridges::new()) };
+    let fits = async |cut: &Cut| {
+        let planned = new.plan(PlanOptions { cut: Some(cut.clone()), ..PlanOptions::default() }).await?;
+        Result::Ok([0, bridges::fingerprint(&planned.bridges)].contains(&wanted.bridges))
+    };
+    if fits(cut).await? {
+        return Ok(Bridges::new());
+    }
+    (cut.continued, cut.columns) = (runs.continued.clone(), runs.columns.clone());
+    let waiting = go_on(old, new, cut).await?;
+    match fits(cut).await? {
+        true => Ok(waiting),
+        false => Err(Error::invalid(
+            "the new text would send other columns or streams than the job above reads; change the job there, with `efctl \
+             submit --replace`",
+        )),
+    }
 }
 
 /// Refuses a text that would give rows which wait at sites to some of their tables alone.

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::meta::{Below, Command, Meta, Site};
+use crate::planner;
 use ef_proto::checkpoint::{Contents, OperatorState, SubtaskState};
 use ef_proto::ids::Incarnation;
 use ef_proto::place::Tier;
@@ -18,8 +19,7 @@ INSERT INTO counts SELECT k, COUNT(*) FROM a GROUP BY k;
 async fn job() -> Job {
     let plan = async |overrides| {
         let options = PlanOptions { name: "pumps".into(), parallelism: Some(2), overrides, ..PlanOptions::default() };
-        let text =
-            Source { sql: SQL.into(), vars: BTreeMap::new(), models: BTreeMap::new(), edition: Edition::default() };
+        let text = Source { sql: SQL.into(), ..Source::default() };
         text.plan(options).await.expect("it plans").plan
     };
     let plain = plan(BTreeMap::new()).await;
@@ -102,7 +102,7 @@ async fn job_keeps_its_name_and_its_parallelism_unless_another_is_given() {
 async fn job_of_an_earlier_edition_keeps_its_operators() {
     let sql = SQL.replace("COUNT(*)", "COUNT(NULLIF(v, 1.5))");
     let plan = async |edition| {
-        let text = Source { sql: sql.clone(), vars: BTreeMap::new(), models: BTreeMap::new(), edition };
+        let text = Source { sql: sql.clone(), edition, ..Source::default() };
         text.plan(PlanOptions { name: "pumps".into(), ..PlanOptions::default() }).await.expect("it plans").plan
     };
     let counts = |plan: &Plan| plan.operators.iter().find(|op| op.name.starts_with("GroupAggregate")).map(|op| op.id);
@@ -182,7 +182,7 @@ fn division(plants: &[&str]) -> Option<Division> {
         continued: BTreeMap::new(),
         columns: BTreeMap::new(),
     };
-    Some(Division { cut, sites, before: None })
+    Some(Division { cut, sites, before: None, planner: Planner::Here })
 }
 
 #[tokio::test]
@@ -346,12 +346,7 @@ async fn text_with_a_not_null_column_that_waiting_rows_lack_is_refused_with_its_
 
 #[tokio::test]
 async fn text_that_loses_what_sites_hold_is_refused() {
-    let source = |sql: &str| Source {
-        sql: sql.into(),
-        vars: BTreeMap::new(),
-        models: BTreeMap::new(),
-        edition: Edition::default(),
-    };
+    let source = |sql: &str| Source { sql: sql.into(), ..Source::default() };
     let (old, division) = (source(DIVIDED), division(&["a"]));
     let mut planned = old.plan(PlanOptions::default()).await.expect("it plans");
     planned.tiers = vec![Tier::Gateway, Tier::Cloud];
@@ -372,12 +367,7 @@ async fn text_that_loses_what_sites_hold_is_refused() {
 
 #[tokio::test]
 async fn what_sites_lose_is_counted_as_they_have_said_last() {
-    let source = |sql: &str| Source {
-        sql: sql.into(),
-        vars: BTreeMap::new(),
-        models: BTreeMap::new(),
-        edition: Edition::default(),
-    };
+    let source = |sql: &str| Source { sql: sql.into(), ..Source::default() };
     let (old, mut division) = (source(DIVIDED), division(&["a", "b", "b", "b"]).expect("one"));
     let mut planned = old.plan(PlanOptions::default()).await.expect("it plans");
     planned.tiers = vec![Tier::Gateway, Tier::Cloud];
@@ -408,7 +398,7 @@ async fn what_sites_lose_is_counted_as_they_have_said_last() {
 #[tokio::test]
 async fn sites_without_a_label_that_a_table_needs_are_named() {
     let sql = DIVIDED.replace("'connector' = 'datagen'", "'connector' = 'datagen', 'rows-per-second' = '${site:rate}'");
-    let text = Source { sql, vars: BTreeMap::new(), models: BTreeMap::new(), edition: Edition::default() };
+    let text = Source { sql, ..Source::default() };
     let mut division = division(&["a", "b"]);
     let sites = &mut division.as_mut().expect("one").sites;
     sites.values_mut().next().expect("the first").labels.insert("rate".into(), "1".into());
@@ -446,9 +436,7 @@ async fn change_between_rows_and_partial_results_is_refused_where_the_old_ones_a
              INSERT INTO counts SELECT k, COUNT(*) FROM TABLE(TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '1' MINUTE))
              GROUP BY k, window_start, window_end;"
         ),
-        vars: BTreeMap::new(),
-        models: BTreeMap::new(),
-        edition: Edition::default(),
+        ..Source::default()
     };
     let (slices, rows, division) = (text(""), text(", 'late.table' = 'late'"), division(&["a"]));
     let mut planned = slices.plan(PlanOptions::default()).await.expect("it plans");
@@ -520,8 +508,7 @@ async fn new_count_of_a_table_that_is_updated_is_told_what_it_lacks() {
             .replace("SELECT k, COUNT(*) FROM a GROUP BY k", select)
     };
     let copy = sql("SELECT k, v FROM a");
-    let source =
-        Source { sql: copy.clone(), vars: BTreeMap::new(), models: BTreeMap::new(), edition: Edition::default() };
+    let source = Source { sql: copy.clone(), ..Source::default() };
     let plan =
         source.plan(PlanOptions { name: "pumps".into(), ..PlanOptions::default() }).await.expect("it plans").plan;
     let job = Job { sql: copy, plan: plan.encode(), overrides: BTreeMap::new(), ..job().await };

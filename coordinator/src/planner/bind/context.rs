@@ -2,6 +2,7 @@
 //! Flink's rules for operators and field access.
 
 use super::relation::TableCalls;
+use crate::planner::contract::edition::{Edition, since};
 use crate::planner::functions::{LIBRARY, core};
 use crate::planner::logical::catalog::{Catalog, PlannerTable};
 use crate::planner::logical::{lookup, opaque, udf, using, window_functions};
@@ -10,7 +11,6 @@ use crate::planner::rewrite::call::ADD_TIME;
 use crate::planner::rewrite::places::Places;
 use crate::planner::rewrite::table_call::TableCall;
 use crate::planner::text::diagnose::span_of;
-use crate::planner::text::edition::{Edition, since};
 use crate::planner::text::error::{PlannerError, Span, near};
 use crate::planner::text::types::{FlinkTypes, closed};
 use arrow_schema::{DataType as Arrow, Field, Fields, SchemaRef, TimeUnit};

@@ -11,8 +11,8 @@ pub mod recognize;
 pub mod relation;
 pub mod window;
 
+use crate::planner::contract::inspector::ModelInspector;
 use crate::planner::logical::catalog::{Catalog, Table, View};
-use crate::planner::logical::inspector::ModelInspector;
 use crate::planner::logical::{lookup, opaque, size, subquery, time, udf, unnest, using};
 use crate::planner::optimize::{analyze, optimize};
 use crate::planner::rewrite::places::Places;

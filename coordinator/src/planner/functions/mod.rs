@@ -7,7 +7,7 @@ pub mod builtin;
 pub mod known;
 pub mod names;
 
-use crate::planner::text::edition::{Edition, since};
+use crate::planner::contract::edition::{Edition, since};
 use crate::planner::text::types::closed;
 use arrow_schema::{DataType as Arrow, Field, FieldRef};
 use builtin::Core;

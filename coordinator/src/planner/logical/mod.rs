@@ -3,7 +3,6 @@
 pub mod as_of;
 pub mod catalog;
 pub mod changelog;
-pub mod inspector;
 pub mod lookup;
 pub mod nodes;
 pub mod opaque;

@@ -1,7 +1,7 @@
 //! User-defined functions (`CREATE FUNCTION`): their module's declarations, as DataFusion's planner sees them. The
 //! workers run them, and find them by [`Function::reference`].
 
-use super::inspector::ModelInspector;
+use crate::planner::contract::inspector::ModelInspector;
 use crate::planner::functions::names;
 use crate::planner::statement::dialect::Flink;
 use crate::planner::text::error::{PlannerError, Span};

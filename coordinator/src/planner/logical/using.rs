@@ -4,8 +4,8 @@
 //! A qualified common column still means the column of that table. The rewrite of the syntax tree marks qualified names
 //! by a call that only this module knows.
 
+use crate::planner::contract::edition::{Edition, since};
 use crate::planner::text::build;
-use crate::planner::text::edition::{Edition, since};
 use arrow_schema::DataType as Arrow;
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, DFSchema, DataFusionError, JoinConstraint, JoinType, Result};

@@ -1,8 +1,8 @@
 //! The SET options and the check of their values. Options of the runtime are only checked here; coordinator and workers
 //! read them from the plan as text. Those of [`job_config`] are parsed by the same code in both places.
 
-use super::options::PlanOptions;
 use crate::planner::bind::bound::Setting;
+use crate::planner::contract::options::PlanOptions;
 use crate::planner::text::error::{PlannerError, Span, edit_distance};
 use ef_proto::connector::lookup::{CAPACITY_DEFAULT, TIMEOUT_MS_DEFAULT};
 use ef_proto::connector::{MEMORY_ACCEPTED, SinkConnector, parse_duration_ms, parse_memory_bytes, parse_state_memory};

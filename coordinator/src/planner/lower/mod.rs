@@ -8,12 +8,12 @@
 
 pub mod config;
 pub mod graph;
-pub mod options;
 pub mod place;
 pub mod relation;
 pub mod spread;
 
 use crate::planner::bind::bound::Bound;
+use crate::planner::contract::options::PlanOptions;
 use crate::planner::replace::bridges::Bridges;
 use crate::planner::replace::meaning::Meanings;
 use crate::planner::text::error::{PlannerError, Span, internal};
@@ -22,7 +22,6 @@ use ef_proto::function::module;
 use ef_proto::place::Tier;
 use ef_proto::plan::Plan;
 use graph::{Graph, id, narrow, time_zone};
-use options::PlanOptions;
 use place::cut;
 use relation::Lowering;
 use relation::side::SideOutputs;

@@ -13,8 +13,8 @@ mod slices;
 mod tiers;
 mod upsert;
 
-use super::options::PlanOptions;
-use crate::planner::logical::inspector::ModelInspector;
+use crate::planner::contract::inspector::ModelInspector;
+use crate::planner::contract::options::PlanOptions;
 use crate::planner::plan;
 use crate::planner::tests::{kinds, planned, try_plan};
 use ef_proto::plan::{Exchange, Model, OperatorKind, Output, Phase, Progress, Time, Window, text};

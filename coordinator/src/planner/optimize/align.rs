@@ -2,7 +2,7 @@
 //! would choose nanoseconds, which end in 2262 and differ from the types of sinks. Also casts decimals beside doubles to
 //! doubles, where DataFusion would choose a decimal, which lacks their range.
 
-use crate::planner::text::edition::{Edition, since};
+use crate::planner::contract::edition::{Edition, since};
 use arrow_schema::{DataType as Arrow, TimeUnit};
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{DFSchema, Result};

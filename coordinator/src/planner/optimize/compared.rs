@@ -1,7 +1,7 @@
 //! `EXISTS`, `IN`, `ANY` and `ALL` as scalar subqueries, with SQL's three values.
 
+use crate::planner::contract::edition::{Edition, since};
 use crate::planner::functions::LIBRARY;
-use crate::planner::text::edition::{Edition, since};
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{Column, DFSchema, ExprSchema, Result, ScalarValue, Spans, not_impl_err};
 use datafusion_expr::expr::{Exists, InSubquery, SetComparison, SetQuantifier};

@@ -7,9 +7,9 @@
 //! table is such a subquery, of which all rows are joined.
 
 use super::compared;
+use crate::planner::contract::edition::{Edition, since};
 use crate::planner::logical::nodes::WindowTvf;
 use crate::planner::logical::size;
-use crate::planner::text::edition::{Edition, since};
 use crate::planner::text::error::Span;
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, DFSchema, JoinType, NullEquality, Result, not_impl_err};

@@ -4,7 +4,7 @@
 //! and join the inputs of several joins in another order, so that `=` would match NULLs, or `IS NOT DISTINCT FROM` would not. So
 //! the second half of that rule comes last, when nothing moves any more.
 
-use crate::planner::text::edition::{Edition, since};
+use crate::planner::contract::edition::{Edition, since};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{NullEquality, Result};
 use datafusion_expr::LogicalPlan;

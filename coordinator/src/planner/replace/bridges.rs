@@ -5,11 +5,12 @@ use ef_proto::keys::hash_bytes;
 use ef_proto::place::Constraint;
 use ef_proto::plan::Heir;
 use ef_proto::schema::{Field, Schema};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub type Bridges = BTreeMap<OperatorId, Bridge>;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bridge {
     /// NOT NULL: the job would fail if rows of an older text came without a value for it.
     pub columns: Schema,

@@ -9,6 +9,7 @@
 
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{Aggregate, Heir, Plan};
+use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -18,7 +19,7 @@ pub type Meanings = BTreeMap<OperatorId, Meaning>;
 /// Names of the columns of operators.
 pub type ColumnNames = BTreeMap<OperatorId, Vec<String>>;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meaning {
     /// The operator's function, without its keys and aggregates.
     pub what: String,
@@ -40,7 +41,7 @@ pub struct Meaning {
     pub behind: BTreeSet<OperatorId>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Input {
     /// The side of a join: 0 is left, 1 is right.
     pub number: usize,
@@ -52,7 +53,7 @@ pub struct Input {
     pub since: BTreeSet<BTreeSet<String>>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
     pub call: Aggregate,
     /// A label: `AVG(temperature)`.

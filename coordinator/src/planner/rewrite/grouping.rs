@@ -1,9 +1,9 @@
 //! GROUPING SETS, ROLLUP and CUBE: a SELECT for each set of columns, joined by UNION ALL. Columns that a set lacks are NULL
 //! there.
 
+use crate::planner::contract::edition::{Edition, since};
 use crate::planner::functions::names::is_aggregate;
 use crate::planner::text::build::{self, cast, unnamed};
-use crate::planner::text::edition::{Edition, since};
 use crate::planner::text::error::PlannerError;
 use crate::planner::text::token::unsupported;
 use datafusion_sql::sqlparser::ast::{

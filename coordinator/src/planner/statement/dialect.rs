@@ -1,8 +1,8 @@
 //! Flink's lexical rules, and the expressions that only Flink has.
 
 use super::{expression, json};
+use crate::planner::contract::edition::{Edition, since};
 use crate::planner::text::build::{call, string};
-use crate::planner::text::edition::{Edition, since};
 use crate::planner::text::token::span;
 use crate::planner::text::types::{self, Fit};
 use datafusion_sql::sqlparser::ast::{self, CastKind, Expr, Ident};

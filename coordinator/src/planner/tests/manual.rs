@@ -3,9 +3,9 @@
 //! in `docs/settings.md`, those of checkpoints in `docs/state.md`.
 
 use super::{AnyModel, try_plan};
+use crate::planner::contract::options::PlanOptions;
 use crate::planner::functions::names::known_names;
 use crate::planner::lower::config;
-use crate::planner::lower::options::PlanOptions;
 use crate::planner::plan_with_notices;
 use Here::{Differs, Missing, Same};
 use std::collections::{BTreeMap, BTreeSet};

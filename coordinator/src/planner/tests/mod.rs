@@ -14,11 +14,12 @@ mod statements;
 mod time;
 mod types;
 
+use super::bind::bind;
 use super::bind::bound::Bound;
-use super::logical::inspector::ModelInspector;
-use super::lower::options::PlanOptions;
+use super::contract::inspector::ModelInspector;
+use super::contract::options::PlanOptions;
+use super::plan;
 use super::text::error::PlannerError;
-use super::{bind, plan};
 use ef_proto::plan::{Model, OperatorKind, Plan};
 use ef_proto::schema::Schema;
 use std::collections::BTreeMap;

@@ -2,8 +2,8 @@
 
 use super::{AnyModel, TABLES, bound, kinds, planned, refused};
 use crate::planner::bind::bound::Target;
+use crate::planner::contract::options::PlanOptions;
 use crate::planner::logical::catalog::ColumnKind;
-use crate::planner::lower::options::PlanOptions;
 use crate::planner::{plan, plan_with_notices};
 use ef_proto::connector::{DatagenField, SourceConnector};
 use ef_proto::expr::{Expr, ExprKind};

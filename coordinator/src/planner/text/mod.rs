@@ -1,8 +1,7 @@
-//! Foundations for all phases of the planner: the text of a file, places in it, errors, SQL's types, and editions.
+//! Foundations for all phases of the planner: the text of a file, places in it, errors, and SQL's types.
 
 pub mod build;
 pub mod diagnose;
-pub mod edition;
 pub mod error;
 pub mod interval;
 pub mod limits;

@@ -39,7 +39,51 @@ enum Within {
     BlockComment,
 }
 
+/// Where a text has a variable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Use {
+    /// Only in values of the options of tables.
+    TableOption,
+    /// In a query, a setting or a declaration.
+    Elsewhere,
+}
+
+/// The variables of a text.
+pub fn uses(sql: &str) -> Result<BTreeMap<String, Use>, PlannerError> {
+    let mut uses = BTreeMap::new();
+    scan(sql, &mut |name, code| {
+        let found = if is_table_option(code) { Use::TableOption } else { Use::Elsewhere };
+        uses.entry(name.to_owned()).and_modify(|known: &mut Use| *known = found.max(*known)).or_insert(found);
+        Ok(String::new())
+    })?;
+    Ok(uses)
+}
+
+/// Whether a statement that begins like this goes on with the value of a table's option.
+fn is_table_option(code: &str) -> bool {
+    let words: Vec<&str> = code.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|w| !w.is_empty()).collect();
+    let is = |word: &&str, wanted: &str| word.eq_ignore_ascii_case(wanted);
+    // A doubled quote ends a literal and begins the next one.
+    let is_value = code.ends_with('\'') && code.trim_end_matches('\'').trim_end().ends_with('=');
+    is_value
+        && words.first().is_some_and(|word| is(word, "CREATE") || is(word, "ALTER"))
+        && words.iter().take(4).any(|word| is(word, "TABLE"))
+        && words.last().is_some_and(|word| is(word, "WITH"))
+}
+
 pub fn substitute(sql: &str, vars: &BTreeMap<String, String>) -> Result<Substituted, PlannerError> {
+    scan(sql, &mut |name, _| {
+        vars.get(name).cloned().ok_or_else(|| match vars.is_empty() {
+            true => String::new(),
+            false => format!("; set are: {}", vars.keys().cloned().collect::<Vec<_>>().join(", ")),
+        })
+    })
+}
+
+/// `value` gets a variable's name, and the statement before it without comments and without what is in quotes. Its error ends
+/// the hint for a variable that is not set.
+fn scan(sql: &str, value: &mut dyn FnMut(&str, &str) -> Result<String, String>) -> Result<Substituted, PlannerError> {
+    let mut code = String::new();
     let chars: Vec<char> = sql.chars().collect();
     let mut text = String::with_capacity(sql.len());
     let (mut written, mut edits, mut within, mut opened, mut i) = (0, Vec::new(), Within::Code, 0, 0);
@@ -56,18 +100,14 @@ pub fn substitute(sql: &str, vars: &BTreeMap<String, String>) -> Result<Substitu
                 return Err(PlannerError::new("`${` is not closed", at).hint("accepted: ${name}").locate(sql));
             };
             let name: String = chars[i + 2..end].iter().collect();
-            let Some(value) = vars.get(name.trim()) else {
-                let given = match vars.is_empty() {
-                    true => String::new(),
-                    false => format!("; set are: {}", vars.keys().cloned().collect::<Vec<_>>().join(", ")),
-                };
-                return Err(PlannerError::new(format!("variable `{}` is not set", name.trim()), at)
+            let value = value(name.trim(), &code).map_err(|given| {
+                PlannerError::new(format!("variable `{}` is not set", name.trim()), at)
                     .hint(format!("set it with -D {}=VALUE{given}", name.trim()))
-                    .locate(sql));
-            };
+                    .locate(sql)
+            })?;
             let len = value.chars().count();
             edits.push(Edit { at: written, len, from: i, from_len: end + 1 - i });
-            text.push_str(value);
+            text.push_str(&value);
             written += len;
             i = end + 1;
             continue;
@@ -75,6 +115,7 @@ pub fn substitute(sql: &str, vars: &BTreeMap<String, String>) -> Result<Substitu
         if within == Within::Code {
             opened = i;
         }
+        let before = within;
         within = match (within, c, next) {
             (Within::Code, '-', Some('-')) => Within::LineComment,
             (Within::Code, '/', Some('*')) => {
@@ -95,6 +136,12 @@ pub fn substitute(sql: &str, vars: &BTreeMap<String, String>) -> Result<Substitu
             }
             (within, ..) => within,
         };
+        match (before, within) {
+            (Within::Code, Within::Code) if c == ';' => code.clear(),
+            (Within::Code, Within::Code | Within::Quoted(_)) | (Within::Quoted(_), Within::Code) => code.push(c),
+            (Within::Code, _) => code.push(' '),
+            _ => {}
+        }
         text.push(chars[i]);
         written += 1;
         i += 1;
@@ -156,6 +203,20 @@ mod tests {
         let sql = "-- ${a}\n/* ${a} */ SELECT ${a}, '${a}', `${a}` /* '${a}' */";
         let out = substitute(sql, &vars(&[("a", "long value")])).unwrap();
         assert_eq!(out.text, "-- ${a}\n/* ${a} */ SELECT long value, 'long value', `long value` /* '${a}' */");
+    }
+
+    #[test]
+    fn variables_of_table_options_are_told_from_all_others() {
+        let sql = "SET 'a' = '${setting}'; -- ${comment}\n\
+                   create temporary table t (a AS 'x' = '${column}', b TIMESTAMP WITH LOCAL TIME ZONE) /* c */ with \
+                   ('path' = 'it''s ${dir}/${file}', '${key}' = 'x;', 'n' =\n'${both}', 'bare' = ${bare}) \
+                   AS SELECT 1 WHERE 'a' = '${query}';\
+                   CREATE MODEL m WITH ('path' = '${model}'); SELECT ${both}";
+        let uses = uses(sql).unwrap();
+        let names =
+            |wanted| uses.iter().filter(|(_, found)| **found == wanted).map(|(name, _)| name).collect::<Vec<_>>();
+        assert_eq!(names(Use::TableOption), ["dir", "file"]);
+        assert_eq!(names(Use::Elsewhere), ["bare", "both", "column", "key", "model", "query", "setting"]);
     }
 
     #[test]

@@ -191,7 +191,7 @@ fn case(branches: &[Branch], otherwise: &Branch, ty: &DataType, rows: &Rows) -> 
         return Ok(Value::Array(super::value::nulls(ty, 0)));
     }
     let parts: Vec<&dyn Array> = parts.iter().map(|part| part.as_ref()).collect();
-    arrow_select::interleave::interleave(&parts, &places)
+    crate::select::interleave(&parts, &places)
         .map(Value::Array)
         .map_err(|e| Error::new(Code::Internal, format!("branches of a CASE of type {ty}: {e}")))
 }

@@ -405,7 +405,7 @@ pub(crate) fn concat(parts: &[ArrayRef], ty: &DataType) -> Result<ArrayRef, Stri
         return Ok(new_empty_array(&ty.to_arrow()));
     }
     let parts: Vec<&dyn Array> = parts.iter().map(|p| p.as_ref()).collect();
-    arrow_select::concat::concat(&parts).map_err(|e| e.to_string())
+    crate::select::concat(&parts).map_err(|e| e.to_string())
 }
 
 /// A ROW column from its fields.

@@ -20,6 +20,7 @@ use arrow_array::builder::{Int64Builder, StringBuilder};
 use arrow_array::{ArrayRef, RecordBatch};
 use ef_proto::connector::{AvroConfluent, Charset, DecimalMark, Format, OnError};
 use ef_proto::error::Code;
+use ef_proto::features::Feature;
 use ef_proto::plan::error_schema;
 use ef_proto::schema::{DataType, Schema};
 use std::fmt;
@@ -238,6 +239,8 @@ pub fn decoder(format: &Format, schema: &Schema) -> Result<Box<dyn Decoder>> {
             let option = Some("debezium-json.charset");
             Transcoded::boxed(debezium::decoder(schema, options)?, options.json.charset, option)
         }
+        Format::Protobuf(_) if !Feature::Protobuf.is_built() => return Err(Feature::Protobuf.missing()),
+        Format::Avro(_) if !Feature::Avro.is_built() => return Err(Feature::Avro.missing()),
         Format::Protobuf(options) => Box::new(protobuf::decoder(schema, options)?),
         Format::Avro(options) => Box::new(avro::decoder(schema, options)?),
         Format::AvroConfluent(_) => return Err(Error::new(Code::Internal, NO_REGISTRY)),

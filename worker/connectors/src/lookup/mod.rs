@@ -5,6 +5,8 @@
 //! the bytes of one key's answer and those of one request ([`ANSWER_BYTES_MAX`]). A key that cannot be looked up, after
 //! all retries, fails the job: rows without their match would be wrong rows.
 
+#![cfg_attr(not(any(feature = "redis", feature = "http")), allow(dead_code, reason = "there is no server to ask"))]
+
 mod decode;
 #[cfg(feature = "http")]
 mod http;
@@ -100,7 +102,6 @@ pub struct Shared {
     names: Vec<String>,
     /// The task has gone.
     left: AtomicBool,
-    #[cfg_attr(not(any(feature = "redis", feature = "http")), allow(dead_code, reason = "there is no server"))]
     server: Reporter,
 }
 

@@ -7,7 +7,9 @@ use crate::error::{Code, Error, Result};
 use crate::secrets::Secrets;
 use bytes::{Buf, BytesMut};
 use ef_proto::connector::{MqttBroker, MqttConnection, MqttVersion};
+use ef_proto::features::Feature;
 use ef_proto::secret::{Revealed, Template};
+use futures::future::BoxFuture;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -167,6 +169,9 @@ impl Dialler {
     }
 
     fn tls(&self) -> Result<ClientConfig> {
+        if !Feature::Tls.is_built() {
+            return Err(Feature::Tls.missing());
+        }
         let pem = |key: &str, what: &str| Error::invalid(format!("option '{key}': {what}, expected PEM text"));
         let certificates = |key: &str, template: &Template| -> Result<Vec<CertificateDer<'static>>> {
             let text = self.secrets.reveal(template)?;
@@ -229,13 +234,8 @@ impl Dialler {
         let socket = TcpStream::connect((host, port)).await.map_err(passing)?;
         socket.set_nodelay(true).map_err(passing)?;
         let mut stream: Box<dyn Stream> = match config {
+            Some(config) => encrypt(config, host, socket).await?,
             None => Box::new(socket),
-            Some(config) => {
-                let name = ServerName::try_from(host.to_owned());
-                let name = name.map_err(|_| Trouble::Lasting(format!("`{host}` is no name that TLS can check")))?;
-                let connected = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
-                Box::new(connected.map_err(tls_trouble)?)
-            }
         };
         let connection = &self.connection;
         let hello = Connect {
@@ -294,6 +294,21 @@ impl Dialler {
 }
 
 /// A certificate that is not valid is a permanent error; a broken connection is not.
+/// The handshake. It is boxed, because the states of a future are linked even where no condition reaches them.
+fn encrypt(
+    config: ClientConfig,
+    host: &str,
+    socket: TcpStream,
+) -> BoxFuture<'_, std::result::Result<Box<dyn Stream>, Trouble>> {
+    assert!(Feature::Tls.is_built(), "there is no configuration without it");
+    Box::pin(async move {
+        let name = ServerName::try_from(host.to_owned());
+        let name = name.map_err(|_| Trouble::Lasting(format!("`{host}` is no name that TLS can check")))?;
+        let connected = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
+        Ok(Box::new(connected.map_err(tls_trouble)?) as Box<dyn Stream>)
+    })
+}
+
 fn tls_trouble(error: io::Error) -> Trouble {
     let cause = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match cause {

@@ -6,8 +6,8 @@
 use super::bridge::{self, Columns, Crossing};
 use super::placed::Placed;
 use super::{Place, PlacementInput, feeds, opens, places, residency, tiers, uplink};
+use crate::planner::contract::options::Cut;
 use crate::planner::lower::graph::{Graph, Node, NodeId, Port, columns, ends, meaning};
-use crate::planner::lower::options::Cut;
 use crate::planner::replace::bridges::{Bridge, Bridges};
 use crate::planner::replace::meaning::Meanings;
 use crate::planner::text::error::PlannerError;

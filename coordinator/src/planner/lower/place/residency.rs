@@ -6,10 +6,10 @@
 
 use super::{Place, PlacementInput, feeds};
 use crate::planner::bind::bound::Target;
+use crate::planner::contract::options::Cut;
 use crate::planner::logical::catalog::Table;
 use crate::planner::lower::graph::id::named;
 use crate::planner::lower::graph::{Graph, Node, NodeId, Port, phases};
-use crate::planner::lower::options::Cut;
 use crate::planner::text::diagnose::span_of;
 use crate::planner::text::error::{PlannerError, Span};
 use datafusion_common::tree_node::TreeNodeRecursion;

@@ -1,7 +1,7 @@
 //! A job that is divided among tiers: what runs where, that the parts fit together, and what is refused.
 
 use super::*;
-use crate::planner::lower::options::Cut;
+use crate::planner::contract::options::Cut;
 use crate::planner::replace::bridges::Bridge;
 use crate::planner::tests::AnyModel;
 use crate::planner::text::error::PlannerError;

@@ -1,7 +1,7 @@
 //! Formats of messages in plans: sources that are changelogs, columns that must stay, descriptors that travel.
 
-use crate::planner::logical::inspector::ModelInspector;
-use crate::planner::lower::options::PlanOptions;
+use crate::planner::contract::inspector::ModelInspector;
+use crate::planner::contract::options::PlanOptions;
 use crate::planner::plan;
 use crate::planner::tests::{kinds, planned, refused, try_plan};
 use ef_proto::connector::Format;

@@ -1,10 +1,10 @@
 //! State is found by the ids of operators. Those of the first release are written down in `testdata/ids.txt`, with the queries.
 
 use super::is_golden;
-use crate::planner::lower::options::PlanOptions;
+use crate::planner::contract::edition::Edition;
+use crate::planner::contract::options::PlanOptions;
 use crate::planner::plan;
 use crate::planner::tests::{AnyModel, planned};
-use crate::planner::text::edition::Edition;
 use ef_proto::plan::text as explained;
 use std::collections::BTreeMap;
 

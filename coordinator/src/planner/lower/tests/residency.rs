@@ -2,7 +2,7 @@
 
 use super::cut::{PLACES, TIERS, part_of};
 use super::*;
-use crate::planner::lower::options::Cut;
+use crate::planner::contract::options::Cut;
 use crate::planner::plan_part;
 use crate::planner::tests::AnyModel;
 use crate::planner::text::error::PlannerError;

@@ -2,7 +2,7 @@
 
 use super::cut::{GATEWAY, PLACES, TIERS, halves, part_of, table};
 use super::*;
-use crate::planner::lower::options::Cut;
+use crate::planner::contract::options::Cut;
 use crate::planner::tests::AnyModel;
 use ef_proto::place::Tier;
 use ef_proto::plan::Plan;

@@ -2,7 +2,7 @@
 
 use super::cut::{GATEWAY, KEYED, table, written};
 use super::*;
-use crate::planner::lower::options::Cut;
+use crate::planner::contract::options::Cut;
 use crate::planner::plan_part;
 use crate::planner::tests::AnyModel;
 use ef_proto::connector::{SinkConnector, SourceConnector};

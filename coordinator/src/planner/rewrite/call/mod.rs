@@ -4,6 +4,7 @@
 pub mod compose;
 
 use super::similar;
+use crate::planner::contract::edition::{Edition, since};
 use crate::planner::functions::LIBRARY;
 use crate::planner::functions::names::{known_names, theirs_by_flink_name};
 use crate::planner::logical::opaque::{self, Form as Opaque};
@@ -11,7 +12,6 @@ use crate::planner::logical::udf::{self, Functions};
 use crate::planner::text::build::{
     arguments, binary, call, cast, is_literal, literal_number, nested, number, string, unit,
 };
-use crate::planner::text::edition::{Edition, since};
 use crate::planner::text::error::{PlannerError, near};
 use crate::planner::text::token::{span, unsupported};
 use crate::planner::text::{interval, limits, types};

@@ -261,7 +261,7 @@ impl Items {
             return Ok(null.slice(0, 0));
         }
         let columns = self.sides.iter().map(|side| side.column.as_ref()).chain([null.as_ref()]);
-        arrow_select::interleave::interleave(&columns.collect::<Vec<_>>(), picks).map_err(|e| e.to_string())
+        crate::select::interleave(&columns.collect::<Vec<_>>(), picks).map_err(|e| e.to_string())
     }
 }
 

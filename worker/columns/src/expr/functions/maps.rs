@@ -142,7 +142,7 @@ fn merged(sides: &[Side], keys: &[Rows], rows: usize, ty: &DataType) -> Result<A
         let columns: Vec<&dyn Array> = sides.iter().map(|side| column(side).as_ref()).collect();
         match from {
             [] => Ok(new_empty_array(columns[0].data_type())),
-            from => arrow_select::interleave::interleave(&columns, from).map_err(|e| e.to_string()),
+            from => crate::select::interleave(&columns, from).map_err(|e| e.to_string()),
         }
     };
     of_entries(ty, copied(|side| &side.keys, &from_key)?, copied(|side| &side.values, &from_value)?, lengths, valid)

@@ -27,7 +27,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
                 let values = if rows == 0 {
                     arrow_array::new_empty_array(field.data_type())
                 } else {
-                    arrow_select::interleave::interleave(&parts, &places).map_err(|e| e.to_string())?
+                    crate::select::interleave(&parts, &places).map_err(|e| e.to_string())?
                 };
                 let offsets = OffsetBuffer::from_lengths(std::iter::repeat_n(parts.len(), rows));
                 let list = ListArray::try_new(field.clone(), offsets, values, None);

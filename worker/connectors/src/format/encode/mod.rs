@@ -9,6 +9,7 @@ use crate::error::{Error, Result};
 use arrow_array::RecordBatch;
 use ef_proto::connector::{Avro, Format};
 use ef_proto::error::Code;
+use ef_proto::features::Feature;
 use ef_proto::schema::{RowKind, Schema};
 
 mod avro;
@@ -53,6 +54,8 @@ pub fn encoder(format: &Format, schema: &Schema, changelog: bool) -> Result<Box<
         Format::DebeziumJson(options) => {
             Box::new(changelog::Encoder::new(&options.json, schema, changelog, changelog::debezium_json))
         }
+        Format::Protobuf(_) if !Feature::Protobuf.is_built() => return Err(Feature::Protobuf.missing()),
+        Format::Avro(_) if !Feature::Avro.is_built() => return Err(Feature::Avro.missing()),
         Format::Protobuf(options) => Box::new(protobuf::Encoder::new(options, schema)?),
         Format::Avro(_) => Box::new(avro::Encoder::new(schema)),
         Format::AvroConfluent(_) => return Err(Error::new(Code::Internal, NO_REGISTRY)),

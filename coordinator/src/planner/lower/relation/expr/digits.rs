@@ -2,10 +2,10 @@
 //! TIME(3), which has a fraction.
 
 use super::scope::{Lowered, Lowering};
+use crate::planner::contract::edition::{Edition, since};
 use crate::planner::logical::catalog::WHOLE_SECONDS;
 use crate::planner::logical::opaque::{self, Form, Opaque};
 use crate::planner::lower::graph::columns::text;
-use crate::planner::text::edition::{Edition, since};
 use crate::planner::text::error::Span;
 use datafusion_expr::{Expr as DfExpr, ExprSchemable, Operator};
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar};

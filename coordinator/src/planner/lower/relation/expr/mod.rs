@@ -10,10 +10,10 @@ pub mod period;
 pub mod scalar;
 pub mod scope;
 
+use crate::planner::contract::edition::{Edition, since};
 use crate::planner::logical::opaque::{self, Form, Opaque};
 use crate::planner::logical::udf;
 use crate::planner::text::diagnose::span_of;
-use crate::planner::text::edition::{Edition, since};
 use crate::planner::text::error::{PlannerError, Span};
 use arrow_schema::DataType as Arrow;
 use datafusion_common::{Column, DFSchema, ScalarValue};

@@ -1,7 +1,7 @@
 //! The live line on a terminal: rows per second in and out, watermark delay, last checkpoint, memory.
 
-use ef_client::embedded::View;
-use ef_client::summary::{bytes, count};
+use crate::embedded::View;
+use crate::summary::{bytes, count};
 use std::io::{IsTerminal, Write};
 
 /// Runs a job with the line, if that is wanted and standard error is a terminal.

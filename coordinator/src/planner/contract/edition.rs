@@ -6,9 +6,12 @@
 //! newest edition, and the older branch stays. The first such correction after a release begins an edition.
 //! `lower/tests/ids.rs` fails if a correction lacks the guard.
 
+#![cfg_attr(not(feature = "sql"), expect(dead_code, reason = "only the planner asks for corrections"))]
+
+use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Edition {
     First,
     /// NULLIF has the type of its first value, and the text of a TIMESTAMP(0) no fraction, whatever made it. TIME(3) keeps one.

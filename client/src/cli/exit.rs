@@ -1,8 +1,8 @@
 //! What a command ends with, as scripts see it: 0 done, 1 failed, 2 usage or SQL error, 3 what was asked for does not
 //! exist, 4 it still goes on after the time limit, 130 stopped by Ctrl-C.
 
-use ef_client::remote::{SOCKET, URL_DEFAULT};
-use ef_client::{output, remote};
+use crate::remote::{SOCKET, URL_DEFAULT};
+use crate::{output, remote};
 use ef_proto::error::{Code, Error};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};

@@ -1,12 +1,13 @@
 //! Options of the caller.
 
+use crate::planner::contract::edition::Edition;
 use crate::planner::replace::meaning::ColumnNames;
-use crate::planner::text::edition::Edition;
 use ef_proto::ids::OperatorId;
 use ef_proto::place::Tier;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct PlanOptions {
     /// The job's name.
     pub name: String,
@@ -21,7 +22,7 @@ pub struct PlanOptions {
 }
 
 /// The part of a job that one place runs, when the job is divided among tiers.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cut {
     /// The job's id at the coordinator that it was submitted to: it names the streams between the parts.
     pub job: String,

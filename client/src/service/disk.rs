@@ -1,8 +1,8 @@
 //! The disk of a service: what its data directory takes, a reserve for the next start, and how long there is room for rows
 //! that wait for the cloud.
 
-use ef_client::show::human::age;
-use ef_client::summary;
+use crate::show::human::age;
+use crate::summary;
 use ef_proto::connector::{BridgeSink, parse_state_memory};
 use ef_proto::error::{Code, Error};
 use ef_worker::room::{Need, Room};

@@ -1,0 +1,112 @@
+//! `efctl build FILE -o PROGRAM`: plans a job, chooses a runtime that has what the plan needs, and writes both into one file.
+
+mod elf;
+mod needs;
+mod runtimes;
+mod variables;
+
+use super::exit::Exit;
+use super::job::{JobArgs, Read};
+use ef_client::output::tell;
+use ef_client::program::file::{self, Job};
+use ef_client::program::runtime::{FEATURES, Runtime};
+use ef_client::summary;
+use ef_coordinator::planner::Planned;
+use ef_proto::place::{self, Tier};
+use ef_proto::wire::generated::control::SubmitRequest;
+use std::collections::BTreeMap;
+use std::fs::Permissions;
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    job: JobArgs,
+    /// The program to write (default: the file's name without .sql)
+    #[arg(short, long, value_name = "PROGRAM")]
+    output: Option<PathBuf>,
+    /// The processor of the machine that runs it (default: that of this one)
+    #[arg(long = "for", value_name = "PROCESSOR", value_parser = processor)]
+    processor: Option<String>,
+    /// The program is a site of a fleet in this tier, and runs only that part of the job
+    #[arg(long, value_name = "TIER", value_parser = place::tier)]
+    tier: Option<Tier>,
+    /// What the runtime must have besides what the plan shows, such as tls for a URL that is a variable
+    #[arg(long, value_name = "FEATURE", value_delimiter = ',', value_parser = feature)]
+    with: Vec<String>,
+    /// `full` for this efctl with all that it can do, or a runtime's file (default: the smallest installed one that fits)
+    #[arg(long, value_name = "full|FILE")]
+    runtime: Option<PathBuf>,
+}
+
+fn processor(text: &str) -> Result<String, String> {
+    match text.to_ascii_lowercase().as_str() {
+        "x86_64" | "x86-64" | "amd64" => Ok("x86_64".into()),
+        "aarch64" | "arm64" => Ok("aarch64".into()),
+        "armv7" | "armv7l" | "armhf" => Ok("armv7".into()),
+        _ => Err("x86_64, aarch64 and armv7 are accepted".into()),
+    }
+}
+
+fn feature(text: &str) -> Result<String, String> {
+    let mut all: Vec<&str> = FEATURES.iter().map(|(name, _)| *name).collect();
+    all.sort_unstable();
+    if all.contains(&text) { Ok(text.into()) } else { Err(format!("accepted: {}", all.join(", "))) }
+}
+
+pub fn run(args: Args) -> Result<(), Exit> {
+    let Read { sql, name } = args.job.read().map_err(Exit::Usage)?;
+    let output = args.output.clone().unwrap_or_else(|| name.clone().into());
+    if args.job.is_file(&output) {
+        return Err(Exit::Usage(format!("{} is the job's file; name another one with -o", output.display())));
+    }
+    let planned = variables::plan(&sql, &name, &args.job.vars(), args.job.parallelism).map_err(Exit::Usage)?;
+    let variables::Plans { editions, files, with_defaults, free, fixed } = planned;
+    files.notices.iter().map(|notice| ef_client::program::variables::as_written(notice)).for_each(tell);
+    let operators = needs::operators(&with_defaults, args.tier).map_err(Exit::Usage)?;
+    let mut models = BTreeMap::new();
+    for model in needs::models(&operators) {
+        let bytes = std::fs::read(&model.path).map_err(|e| Exit::Failed(format!("cannot read {}: {e}", model.path)))?;
+        models.insert(model.digest.clone(), bytes);
+    }
+    let mut needs = needs::of(&with_defaults, &operators, &models);
+    needs.extend(args.with.iter().map(|feature| (feature.clone(), "--with".to_string())));
+    needs.extend(args.tier.map(|_| ("site".to_string(), "--tier".to_string())));
+    let processor = args.processor.clone().unwrap_or(Runtime::own().processor);
+    let (runtime, bytes) = runtimes::choose(args.runtime.as_deref(), &processor, &needs).map_err(|lack| {
+        let in_tiers = args.tier.is_none() && with_defaults.operators.iter().any(|op| op.constraint.tier.is_some());
+        let hint =
+            if in_tiers { "\nA device of a fleet needs only its own part of the job: --tier device" } else { "" };
+        Exit::Usage(lack + hint)
+    })?;
+    let name = with_defaults.name.clone();
+    let text = SubmitRequest {
+        name,
+        sql,
+        vars: fixed,
+        models: files.for_submission().map_err(Exit::Usage)?,
+        ..SubmitRequest::default()
+    };
+    let (plans, tier) = (editions.iter().map(Planned::to_wire).collect(), args.tier.map(|tier| tier.name().into()));
+    let job = Job { text, plans, variables: free, tier, models: Vec::new() };
+    let program = file::join(bytes, job, models.into_iter().collect());
+    write(&output, &program).map_err(|error| Exit::Failed(format!("cannot write {}: {error}", output.display())))?;
+    let size = summary::bytes(program.len() as u64);
+    tell(format_args!("{}: {size} for {processor}, with the runtime {}", output.display(), runtime.display()));
+    Ok(())
+}
+
+/// A program that runs under this name goes on, and a crash leaves the old file or the new one.
+fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    if path.metadata().is_ok_and(|file| !file.is_file()) {
+        return Err(io::Error::other("it is no regular file"));
+    }
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let mut file = tempfile::Builder::new().permissions(Permissions::from_mode(0o777)).tempfile_in(directory)?;
+    file.write_all(bytes)?;
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    ef_store::sync_directory(directory)
+}

@@ -1,0 +1,119 @@
+//! The cargo features that a runtime must have to run a plan.
+
+use ef_proto::connector::{Format, SinkConnector, SourceConnector};
+use ef_proto::features::Feature;
+use ef_proto::function::Builtin;
+use ef_proto::place::Tier;
+use ef_proto::plan::{Model, Operator, OperatorKind, Plan};
+use ef_proto::zone::Zone;
+use ef_worker::expr::feature_of;
+use ef_worker::model::needs_tract;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// Each feature, and one thing in the job that needs it.
+pub type Needs = BTreeMap<String, String>;
+
+/// The operators that a program may have to run: all, or those that can be in its tier.
+pub fn operators(plan: &Plan, tier: Option<Tier>) -> Result<Vec<&Operator>, String> {
+    let Some(tier) = tier else { return Ok(plan.operators.iter().collect()) };
+    if !plan.operators.iter().any(|op| op.constraint.tier == Some(tier)) {
+        return Err(format!("--tier {tier}: no table of the job has 'tier' = '{tier}'"));
+    }
+    let is_table = |op: &Operator| {
+        matches!(op.kind, OperatorKind::Source(_) | OperatorKind::Sink(_) | OperatorKind::LookupJoin(_))
+    };
+    Ok(plan.operators.iter().filter(|op| op.constraint.tier.map_or(!is_table(op), |own| own == tier)).collect())
+}
+
+pub fn models<'a>(operators: &[&'a Operator]) -> Vec<&'a Model> {
+    operators
+        .iter()
+        .filter_map(|op| if let OperatorKind::Predict(it) = &op.kind { Some(&it.model) } else { None })
+        .collect()
+}
+
+/// `models`: the files by their digests.
+pub fn of(plan: &Plan, operators: &[&Operator], models: &BTreeMap<String, Vec<u8>>) -> Needs {
+    let mut needs = Needs::new();
+    let mut need = |feature: &str, reason: &str| {
+        needs.entry(feature.into()).or_insert_with(|| reason.into());
+    };
+    if plan.config.get("state.backend").is_some_and(|backend| backend == "rocksdb") {
+        need("rocksdb", "'state.backend'");
+    }
+    if !plan.modules.is_empty() {
+        need("wasm", "CREATE FUNCTION");
+    }
+    for operator in operators {
+        let mut features = of_kind(&operator.kind, models);
+        of_expressions(&serde_json::to_value(&operator.kind).unwrap_or_default(), &mut features);
+        features.into_iter().for_each(|feature| need(feature, &operator.name));
+    }
+    needs
+}
+
+fn of_kind(kind: &OperatorKind, models: &BTreeMap<String, Vec<u8>>) -> Vec<&'static str> {
+    let table = |connector: &str, format: &Option<Format>, more: Option<Feature>| {
+        [of_connector(connector), of_format(format), more.map(Feature::name)].into_iter().flatten().collect()
+    };
+    match kind {
+        OperatorKind::Source(source) => {
+            let tls =
+                matches!(&source.connector, SourceConnector::Mqtt(it) if it.connection.brokers.iter().any(|at| at.tls));
+            table(source.connector.name(), &source.format, tls.then_some(Feature::Tls))
+        }
+        OperatorKind::Sink(sink) => {
+            let tls =
+                matches!(&sink.connector, SinkConnector::Mqtt(it) if it.connection.brokers.iter().any(|at| at.tls));
+            table(sink.connector.name(), &sink.format, tls.then_some(Feature::Tls))
+        }
+        OperatorKind::LookupJoin(join) => table(join.connector.name(), &join.format, Some(Feature::Joins)),
+        OperatorKind::Predict(predict) => {
+            let is_network = models.get(&predict.model.digest).is_some_and(|file| needs_tract(file));
+            [Feature::Trees.name()].into_iter().chain(is_network.then_some("onnx")).collect()
+        }
+        OperatorKind::Join(_) | OperatorKind::WindowJoin(_) | OperatorKind::TemporalJoin(_) => {
+            vec![Feature::Joins.name()]
+        }
+        OperatorKind::Over(_) | OperatorKind::TopN(_) => vec![Feature::Ranks.name()],
+        OperatorKind::Match(_) => vec![Feature::Patterns.name()],
+        _ => Vec::new(),
+    }
+}
+
+fn of_connector(name: &str) -> Option<&'static str> {
+    match name {
+        "bridge" => Some(Feature::Site.name()),
+        "elasticsearch" | "http" | "influxdb" => Some("http"),
+        "jdbc" | "postgres" => Some("postgres"),
+        "kafka" | "upsert-kafka" => Some("kafka"),
+        "mqtt" => Some("mqtt"),
+        "redis" => Some("redis"),
+        _ => None,
+    }
+}
+
+fn of_format(format: &Option<Format>) -> Option<&'static str> {
+    match format.as_ref()? {
+        Format::Avro(_) => Some(Feature::Avro.name()),
+        Format::AvroConfluent(_) => Some("schema-registry"),
+        Format::Protobuf(_) => Some(Feature::Protobuf.name()),
+        _ => None,
+    }
+}
+
+/// Calls of functions, and names of time zones, wherever an operator has them. A text that only looks like a zone costs a larger
+/// runtime.
+fn of_expressions(value: &Value, features: &mut Vec<&'static str>) {
+    if let Some(function) = value["Call"]["function"].as_str() {
+        features.extend(feature_of(function));
+        features.extend((function == Builtin::ConvertTz.name()).then_some(Feature::Zones.name()));
+    }
+    match value {
+        Value::String(text) if matches!(Zone::parse(text), Ok(Zone::Named(_))) => features.push(Feature::Zones.name()),
+        Value::Array(items) => items.iter().for_each(|item| of_expressions(item, features)),
+        Value::Object(fields) => fields.values().for_each(|field| of_expressions(field, features)),
+        _ => {}
+    }
+}

@@ -1,0 +1,91 @@
+//! Finds the runtime for a program: the smallest one for its processor that has all that the job needs.
+
+use super::elf;
+use super::needs::Needs;
+use ef_client::program::runtime::Runtime;
+use std::path::{Path, PathBuf};
+
+const NAME: &str = "ef-runtime";
+
+struct Found {
+    path: PathBuf,
+    runtime: Runtime,
+    bytes: Vec<u8>,
+}
+
+impl Found {
+    fn read(path: PathBuf) -> Result<Found, String> {
+        let shown = path.display();
+        if path.metadata().is_ok_and(|file| !file.is_file()) {
+            return Err(format!("--runtime {shown}: it is no regular file"));
+        }
+        let file = std::fs::read(&path).map_err(|error| format!("cannot read the runtime {shown}: {error}"))?;
+        let found = elf::loaded(file).and_then(|bytes| Some((Runtime::of(&bytes)?, bytes)));
+        let (runtime, bytes) = found.ok_or_else(|| format!("{shown} is no whole runtime of EdgeFlow"))?;
+        let (has, own) = (&runtime.version, Runtime::own().version);
+        match *has == own {
+            true => Ok(Found { path, runtime, bytes }),
+            false => Err(format!("the runtime {shown} is of EdgeFlow {has}, and this efctl of {own}")),
+        }
+    }
+}
+
+/// The features that a runtime lacks, each with the reason why the job needs it.
+fn lacking(runtime: &Runtime, needs: &Needs) -> Vec<String> {
+    let lacking = needs.iter().filter(|(feature, _)| !runtime.features.contains(*feature));
+    lacking.map(|(feature, reason)| format!("`{feature}` (for {reason})")).collect()
+}
+
+/// The runtime's path and bytes. `named`: the value of `--runtime`.
+pub fn choose(named: Option<&Path>, processor: &str, needs: &Needs) -> Result<(PathBuf, Vec<u8>), String> {
+    let efctl = std::env::current_exe().map_err(|error| format!("cannot find the file of efctl: {error}"))?;
+    let mut found = match named {
+        Some(path) if path == "full" => vec![Found::read(efctl)?],
+        Some(path) => vec![Found::read(path.into())?],
+        None => installed(&efctl),
+    };
+    if let (Some(_), [one]) = (named, &found[..])
+        && one.runtime.processor != processor
+    {
+        let (path, has) = (one.path.display(), &one.runtime.processor);
+        return Err(format!(
+            "the runtime {path} is for {has}, and the program is for {processor}; --for says which one is wanted"
+        ));
+    }
+    found.retain(|found| found.runtime.processor == processor);
+    match found.into_iter().min_by_key(|found| (lacking(&found.runtime, needs).len(), found.bytes.len())) {
+        Some(Found { path, runtime, bytes }) => match &lacking(&runtime, needs)[..] {
+            [] => Ok((path, bytes)),
+            lacking => Err(format!(
+                "the runtime {} lacks {}\n{}",
+                path.display(),
+                lacking.join(", "),
+                remedy(processor, needs)
+            )),
+        },
+        None => Err(format!("no runtime for {processor} is installed beside efctl\n{}", remedy(processor, needs))),
+    }
+}
+
+/// Runtimes beside `efctl`, as a build leaves them, and in `lib/edgeflow`, as the packages do.
+fn installed(efctl: &Path) -> Vec<Found> {
+    let beside = efctl.parent().unwrap_or(Path::new("."));
+    let packaged = beside.parent().unwrap_or(beside).join("lib/edgeflow");
+    let files =
+        [beside, &packaged].into_iter().flat_map(std::fs::read_dir).flatten().flatten().map(|entry| entry.path());
+    let is_named = |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(NAME));
+    // Files of other versions, and cargo's own, have such names too.
+    files.filter(is_named).filter_map(|path| Found::read(path).ok()).collect()
+}
+
+fn remedy(processor: &str, needs: &Needs) -> String {
+    let own = Runtime::own();
+    let features = needs.keys().cloned().collect::<Vec<_>>().join(",");
+    let target = if own.processor == processor { String::new() } else { format!(" FOR={processor}") };
+    let with = if features.is_empty() { String::new() } else { format!(" WITH={features}") };
+    let make = format!("`make runtime{target}{with}` builds one that has what this job needs");
+    match own.processor == processor && lacking(&own, needs).is_empty() {
+        true => format!("--runtime full takes all of efctl, for a much larger program; {make}"),
+        false => make,
+    }
+}

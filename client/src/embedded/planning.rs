@@ -1,0 +1,133 @@
+//! Planning on the machine that has the job's files: its models, modules and descriptors.
+
+use ef_coordinator::planner::{self, Edition, PlanOptions, Planned};
+use ef_proto::connector::protobuf;
+use ef_proto::function::module::MODULE_BYTES_MAX;
+use ef_proto::plan::{Model, Plan};
+use ef_proto::schema::Schema;
+use ef_proto::wire::generated;
+use ef_worker::connector::sync::{lock, unpoisoned};
+use ef_worker::model::Inspector;
+use ef_worker::module::native;
+use prost::Message;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
+use std::sync::Mutex;
+
+/// Plans a file; the error is a complete message with line and column.
+pub fn plan(sql: &str, vars: &BTreeMap<String, String>, name: &str, parallelism: Option<u32>) -> Result<Plan, String> {
+    plan_with_models(sql, vars, name, parallelism).map(|(plan, _)| plan)
+}
+
+/// What planning has met besides the plan.
+#[derive(Debug, Default)]
+pub struct Files {
+    /// What the SQL says to no effect, a line each.
+    pub notices: Vec<String>,
+    /// What the inference runtime says of the file of each declared model, by its path.
+    pub models: Vec<(String, Model)>,
+    /// Descriptors of protobuf messages, by `planner::descriptor_key`.
+    pub descriptors: BTreeMap<String, String>,
+    /// Modules with functions, by `planner::module_key`.
+    pub modules: BTreeMap<String, Vec<u8>>,
+}
+
+impl Files {
+    /// As `SubmitRequest::models` has them.
+    pub fn for_submission(&self) -> Result<BTreeMap<String, Vec<u8>>, String> {
+        let mut models = BTreeMap::new();
+        for (path, model) in &self.models {
+            let message = generated::plan::Model::from(model).encode_to_vec();
+            // A submission has one description of each file.
+            if models.insert(path.clone(), message.clone()).is_some_and(|other| other != message) {
+                return Err(format!(
+                    "two models declare different columns or options for the file `{path}`; give one of them a copy of the file"
+                ));
+            }
+        }
+        models.extend(self.modules.clone());
+        models.extend(self.descriptors.iter().map(|(key, descriptor)| (key.clone(), descriptor.clone().into_bytes())));
+        Ok(models)
+    }
+}
+
+/// As [`plan`], with what the files that the SQL names hold, for a planner that cannot read them.
+pub fn plan_with_models(
+    sql: &str,
+    vars: &BTreeMap<String, String>,
+    name: &str,
+    parallelism: Option<u32>,
+) -> Result<(Plan, Files), String> {
+    let (editions, files) = plan_editions(sql, vars, name, parallelism)?;
+    let mut plans = editions.into_iter().map(|planned| planned.plan);
+    let plan = plans.next().expect("the newest edition has one");
+    Ok((Plan { earlier: plans.collect(), ..plan }, files))
+}
+
+/// The text in the newest edition of the planner, then in each earlier one that may give other operators.
+pub fn plan_editions(
+    sql: &str,
+    vars: &BTreeMap<String, String>,
+    name: &str,
+    parallelism: Option<u32>,
+) -> Result<(Vec<Planned>, Files), String> {
+    let options = PlanOptions { name: name.to_string(), parallelism, ..PlanOptions::default() };
+    let models = Models::default();
+    let newest = planner::plan_part(sql, vars, options.clone(), &models).map_err(|e| e.to_string())?;
+    let (is_corrected, notices) = (newest.is_corrected, newest.notices.clone());
+    let in_edition = |edition| {
+        let options = PlanOptions { edition, ..options.clone() };
+        // What it refused has no state.
+        planner::plan_part(sql, vars, options, &Models::default()).ok()
+    };
+    let earlier = Edition::EARLIER.into_iter().filter(|_| is_corrected).filter_map(in_edition);
+    Ok(([newest].into_iter().chain(earlier).collect(), Files { notices, ..unpoisoned(models.0.into_inner()) }))
+}
+
+/// Asks the worker's inference runtime and the file system, and writes down what they say.
+#[derive(Default)]
+struct Models(Mutex<Files>);
+
+impl planner::ModelInspector for Models {
+    fn inspect(
+        &self,
+        path: &str,
+        inputs: &Schema,
+        outputs: &Schema,
+        options: &BTreeMap<String, String>,
+    ) -> Result<Model, String> {
+        let model = Inspector.inspect(path, inputs, outputs, options)?;
+        lock(&self.0).models.push((path.to_string(), model.clone()));
+        Ok(model)
+    }
+
+    fn module(&self, path: &str) -> Result<Vec<u8>, String> {
+        let bytes = match native::declarations().filter(|_| path == NATIVE) {
+            Some(bytes) => bytes,
+            None => read(path, MODULE_BYTES_MAX)?,
+        };
+        let mut files = lock(&self.0);
+        files.modules.insert(planner::module_key(path), bytes.clone());
+        Ok(bytes)
+    }
+
+    fn descriptor(&self, path: &str, message: &str) -> Result<String, String> {
+        let bytes = read(path, protobuf::FILE_BYTES_MAX)?;
+        let descriptor = protobuf::prune(&bytes, message)?;
+        let mut files = lock(&self.0);
+        files.descriptors.insert(planner::descriptor_key(path, message), descriptor.clone());
+        Ok(descriptor)
+    }
+}
+
+/// A file, or one byte more than is accepted of it.
+fn read(path: &str, most: usize) -> Result<Vec<u8>, String> {
+    let mut bytes = Vec::new();
+    let file = File::open(path).map_err(|e| e.to_string())?;
+    file.take(most as u64 + 1).read_to_end(&mut bytes).map_err(|e| e.to_string())?;
+    Ok(bytes)
+}
+
+/// `CREATE FUNCTION f AS 'native'`: a function that this program has added ([`native::add`]).
+const NATIVE: &str = "native";

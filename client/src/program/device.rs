@@ -1,0 +1,103 @@
+//! A program as a device of a fleet: a site that runs its part of the jobs that its parent wants.
+
+use super::file::Job;
+use super::variables::{self, Values};
+use super::{Args, start_log};
+use crate::cli::exit::Exit;
+use crate::output::print;
+use crate::service::{self, Budget, Service};
+use ef_coordinator::device::Device;
+use ef_coordinator::flags::state_place;
+use ef_coordinator::leader::Config;
+use ef_coordinator::uplink::{Given, Program};
+use ef_proto::error::Error;
+use ef_proto::place::Tier;
+use ef_proto::wire::generated::control::SubmitRequest;
+use ef_tls::{Way, inside};
+use ef_worker::agent::Logs;
+use ef_worker::clock::Clock;
+use ef_worker::connector::Bridges;
+use std::path::Path;
+use std::sync::Arc;
+use tracing_subscriber::filter::LevelFilter;
+
+/// `given`: the variables of the command line.
+pub fn run(args: Args, job: Job, mut given: Values) -> Result<(), Exit> {
+    let directory = args.run.state_dir.clone().unwrap_or_default();
+    check(&args, &directory).map_err(Exit::Usage)?;
+    let clock = Arc::new(Clock::new());
+    let logs = Logs::new(clock.clone());
+    start_log(if args.run.quiet { LevelFilter::WARN } else { LevelFilter::INFO }, Some(logs.clone()));
+    let tier = Tier::parse(job.tier()).unwrap_or(Tier::Device);
+    given.retain(|name, _| !job.text.vars.contains_key(name));
+    let program = Program {
+        defaults: in_literals(variables::defaults(&job)),
+        values: in_literals(given),
+        job: SubmitRequest { allow_non_restored_state: args.allow_non_restored_state, ..job.text },
+    };
+    let device = serve(args, Path::new(&directory), tier, program, clock, logs);
+    service::run(&mut tokio::runtime::Builder::new_current_thread(), device)
+}
+
+/// The parent's planner puts these values into string literals.
+fn in_literals(values: Values) -> Values {
+    values.into_iter().map(|(name, value)| (name, value.replace('\'', "''"))).collect()
+}
+
+/// Refuses what is for a job that runs alone, and directories whose rows a device would not find.
+fn check(args: &Args, directory: &str) -> Result<(), String> {
+    let has = |name: &str| Path::new(directory).join(name).exists();
+    if args.run.fresh || args.run.restore.is_some() || args.run.summary_json.is_some() {
+        Err("--fresh, --restore and --summary-json are not for a device of a fleet: its parent starts and ends its jobs".into())
+    } else if directory.contains("://") {
+        Err(format!("--state-dir {directory}: a device of a fleet needs a directory on its own disk"))
+    } else if has("jobs") {
+        Err(format!("`{directory}` has the state of a job that ran alone; give a device another --state-dir"))
+    } else if has("log") {
+        Err(format!("`{directory}` is the data directory of a coordinator; give a device another --state-dir"))
+    } else {
+        Ok(())
+    }
+}
+
+async fn serve(
+    args: Args,
+    directory: &Path,
+    tier: Tier,
+    program: Program,
+    clock: Arc<Clock>,
+    logs: Logs,
+) -> Result<(), Error> {
+    let Args { run, fleet, .. } = args;
+    let budget = Budget { memory: run.memory.as_deref(), disk: fleet.disk.as_deref(), slots: None };
+    let mut service = Service::open(directory, budget, clock, logs)?;
+    let given = Given {
+        parent: fleet.parent,
+        join: fleet.join,
+        site: fleet.site,
+        tier: Some(tier),
+        labels: run.labels.read()?,
+        files: None,
+        insecure: fleet.insecure,
+    };
+    let parent = given.settle(directory, service.nonce).await?;
+    let mut parent =
+        parent.ok_or_else(|| Error::invalid("say with --parent URL which coordinator is above this device"))?;
+    let line = format!("ready site={} job={}\n", parent.site, program.job.name);
+    parent.run_program(program)?;
+    service.watch_disk(Some(&parent));
+    let config = Config {
+        tier: parent.tier,
+        site: parent.site.clone(),
+        rows_site: parent.site.clone(),
+        labels: parent.labels.clone(),
+        ..Config::new(state_place(&directory.join("state"))?)
+    };
+    // Rows between the worker's bridges and the coordinator need no port.
+    let (relay, within) = inside();
+    let bridges = Bridges::new(Some((Way::Inside(relay), vec!["http://coordinator".into()])));
+    let mut device = Device::start(directory, config.clone(), parent, service.clocks(), service.nonce, within)?;
+    // The process that started this one may have closed the pipe; the device works on.
+    let mut ready = move || drop(print(&line));
+    service.work((&config, device.handle.clone()), bridges, run.secrets_dir, &mut ready, device.ended()).await
+}

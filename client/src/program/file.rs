@@ -1,0 +1,118 @@
+//! The file of a program: the runtime, the model files, the [`Job`], and a trailer with the job's length and checksum. The
+//! kernel loads only the runtime.
+
+use ef_proto::keys::hash_bytes;
+use ef_proto::wire::generated::control::{Planned, SubmitRequest};
+use ef_worker::model::carried::{self, Carried};
+use prost::Message;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+
+/// The last bytes of the file. The runtime and the job are of one version, so no other form is ever read.
+const MAGIC: [u8; 8] = *b"EFJOB\0\0\x01";
+const TRAILER: usize = 24;
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Job {
+    /// The name, the text, what is known of the models, and the values of variables that are part of the plan.
+    #[prost(message, required, tag = 1)]
+    pub text: SubmitRequest,
+    /// In the newest edition of the planner, then in those earlier ones that may differ.
+    #[prost(message, repeated, tag = 2)]
+    pub plans: Vec<Planned>,
+    /// Variables that get their values at the start.
+    #[prost(message, repeated, tag = 3)]
+    pub variables: Vec<Variable>,
+    /// The program runs only the part of the job in this tier.
+    #[prost(string, optional, tag = 4)]
+    pub tier: Option<String>,
+    #[prost(message, repeated, tag = 5)]
+    pub models: Vec<ModelFile>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Variable {
+    #[prost(string, tag = 1)]
+    pub name: String,
+    #[prost(string, optional, tag = 2)]
+    pub default: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct ModelFile {
+    #[prost(string, tag = 1)]
+    digest: String,
+    #[prost(uint64, tag = 2)]
+    offset: u64,
+    #[prost(uint64, tag = 3)]
+    length: u64,
+}
+
+/// The bytes of a program. `models`: the digest and the file of each.
+pub fn join(runtime: Vec<u8>, mut job: Job, models: Vec<(String, Vec<u8>)>) -> Vec<u8> {
+    let mut bytes = runtime;
+    for (digest, model) in models {
+        job.models.push(ModelFile { digest, offset: bytes.len() as u64, length: model.len() as u64 });
+        bytes.extend(model);
+    }
+    let job = job.encode_to_vec();
+    let trailer = [(job.len() as u64).to_le_bytes(), hash_bytes(&job).to_le_bytes(), MAGIC];
+    bytes.extend(job.iter().chain(trailer.as_flattened()));
+    bytes
+}
+
+/// The job in the file of this process. Its models are handed to the worker, which reads them from this file even when a new
+/// version has taken its name.
+pub(super) fn own() -> Result<Option<Job>, String> {
+    // A machine that is still starting may have no /proc.
+    let by_name = |_| File::open(std::env::args_os().next().unwrap_or_default());
+    let Ok(file) = File::open("/proc/self/exe").or_else(by_name) else { return Ok(None) };
+    let Some(job) = read(&file)? else { return Ok(None) };
+    let file = Arc::new(file);
+    for ModelFile { digest, offset, length } in job.models.clone() {
+        carried::add(Carried { digest, file: file.clone(), offset, length: length as usize });
+    }
+    Ok(Some(job))
+}
+
+fn read(file: &File) -> Result<Option<Job>, String> {
+    let mut trailer = [[0; 8]; 3];
+    let end = file.metadata().ok().and_then(|file| file.len().checked_sub(TRAILER as u64));
+    let end = end.filter(|end| file.read_exact_at(trailer.as_flattened_mut(), *end).is_ok());
+    let (Some(end), [length, sum, MAGIC]) = (end, trailer) else { return Ok(None) };
+    let damaged = || "the job in this program's file is damaged; copy the program again".to_string();
+    let start = end.checked_sub(u64::from_le_bytes(length)).ok_or_else(damaged)?;
+    let mut bytes = vec![0; (end - start) as usize];
+    file.read_exact_at(&mut bytes, start).map_err(|error| format!("cannot read this program's file: {error}"))?;
+    if hash_bytes(&bytes) != u64::from_le_bytes(sum) {
+        return Err(damaged());
+    }
+    Job::decode(bytes.as_slice()).map(Some).map_err(|_| damaged())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read_back(bytes: &[u8]) -> Result<Option<Job>, String> {
+        let file = tempfile::tempfile().expect("a temporary file");
+        file.write_all_at(bytes, 0).expect("writable");
+        read(&file)
+    }
+
+    #[test]
+    fn job_comes_back_whole_or_not_at_all() {
+        let job = Job { tier: Some("device".into()), ..Job::default() };
+        let bytes = join(b"runtime".to_vec(), job, vec![("digest".into(), b"trees".to_vec())]);
+        let job = read_back(&bytes).expect("whole").expect("there");
+        let ModelFile { offset, length, .. } = job.models[0];
+        assert_eq!((job.tier(), &bytes[offset as usize..][..length as usize]), ("device", &b"trees"[..]));
+        for at in b"runtimetrees".len()..bytes.len() {
+            assert_eq!(read_back(&bytes[..at]), Ok(None), "cut at {at}");
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 0x10;
+            assert!(!matches!(read_back(&damaged), Ok(Some(_))), "byte {at}");
+        }
+    }
+}

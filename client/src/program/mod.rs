@@ -1,0 +1,138 @@
+//! A job as a program of its own: a runtime, with the job's plan and models behind it in the same file. `efctl build` writes such
+//! a file, and [`main`] runs it. The runtime is `ef-runtime`, which has no planner, or `efctl` itself.
+
+mod about;
+mod device;
+pub mod file;
+pub mod runtime;
+pub mod variables;
+
+use crate::cli::exit::{self, Exit};
+use crate::cli::{key_value, live, run};
+use crate::embedded::{self, Version};
+use crate::service;
+use clap::{CommandFactory, FromArgMatches, Parser};
+use ef_coordinator::planner::Planned;
+use ef_proto::features::Feature;
+use ef_proto::plan::Plan;
+use ef_worker::agent::Logs;
+use file::Job;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::ExitCode;
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::prelude::*;
+
+#[derive(Parser)]
+struct Args {
+    /// The value of one of the variables below; may be given several times
+    #[arg(short = 'D', value_name = "KEY=VALUE", value_parser = key_value)]
+    define: Vec<(String, String)>,
+    #[command(flatten)]
+    run: run::Flags,
+    /// Leave state of an older version behind that this version has no operator for
+    #[arg(long)]
+    allow_non_restored_state: bool,
+    /// Show the tables, the variables and the operator graph, and do not run
+    #[arg(long)]
+    explain: bool,
+    #[command(flatten)]
+    fleet: Fleet,
+}
+
+#[derive(clap::Args)]
+#[command(next_help_heading = "In a fleet")]
+struct Fleet {
+    /// Be a site below this coordinator: HOST:PORT or a URL; several are tried in turn. This and the next two flags are
+    /// remembered in the state directory
+    #[arg(long, value_name = "URL", value_delimiter = ',', requires = "state_dir", hide = !Feature::Site.is_built())]
+    parent: Vec<String>,
+    /// The token that `efctl token create --role site` prints there, or a file that holds it
+    #[arg(long, value_name = "TOKEN|FILE", requires = "state_dir", hide = !Feature::Site.is_built())]
+    join: Option<String>,
+    /// The name of this device, like plant-a/pump-7
+    #[arg(long, value_name = "SITE", requires = "state_dir", hide = !Feature::Site.is_built())]
+    site: Option<String>,
+    /// Room for the state directory: 1GiB, or 50% of the disk (default: the whole disk)
+    #[arg(long, value_name = "SIZE|SHARE", requires = "state_dir", hide = !Feature::Site.is_built())]
+    disk: Option<String>,
+    /// Dial a parent on another machine without TLS: in a network that you trust
+    #[arg(long, requires = "state_dir", hide = !Feature::Site.is_built())]
+    insecure: bool,
+}
+
+impl Args {
+    /// Whether the flags or the state directory make this a device of a fleet.
+    fn is_in_fleet(&self) -> bool {
+        let Fleet { parent, join, site, disk, insecure } = &self.fleet;
+        let was = |directory: &String| Path::new(directory).join("parent").exists();
+        !parent.is_empty()
+            || join.is_some()
+            || site.is_some()
+            || disk.is_some()
+            || *insecure
+            || self.run.state_dir.as_ref().is_some_and(was)
+    }
+}
+
+/// Runs the job in the file of this process. None: the file has none.
+pub fn main() -> Option<ExitCode> {
+    let ended = file::own().map_err(Exit::Failed).transpose()?.and_then(start);
+    Some(ended.err().unwrap_or(Exit::Done).report())
+}
+
+fn start(job: Job) -> Result<(), Exit> {
+    let planned = job.plans.iter().map(|planned| Planned::from_wire(planned.clone()));
+    let planned: Vec<Planned> = planned.collect::<Result<_, _>>().map_err(|error| Exit::Failed(error.message))?;
+    let (newest, earlier) = planned.split_first().ok_or_else(|| Exit::Failed("this program has no plan".into()))?;
+    let args = parse(&job, &newest.plan);
+    let given: BTreeMap<String, String> = args.define.iter().cloned().collect();
+    let values = variables::values(&job, &given).map_err(Exit::Usage)?;
+    let bind = |planned: &Planned| variables::bind(planned.plan.clone(), &values).map_err(Exit::Usage);
+    if args.explain {
+        return exit::print(&about::explain(&job, &bind(newest)?, &values));
+    }
+    if args.is_in_fleet() {
+        if !Feature::Site.is_built() {
+            return Err(Exit::Usage(Feature::Site.missing().message));
+        }
+        // Wrong values are refused now, and not when the parent sends the job.
+        bind(newest)?;
+        return device::run(args, job, given);
+    }
+    if let Some(tier) = &job.tier {
+        return Err(Exit::Usage(format!(
+            "this program runs the part of the job in tier {tier}; give --state-dir DIR, and at the first start --parent URL \
+             and --site NAME"
+        )));
+    }
+    variables::check_complete(&job, &values).map_err(Exit::Usage)?;
+    let plan = Plan { earlier: earlier.iter().map(bind).collect::<Result<_, _>>()?, ..bind(newest)? };
+    let version = Version { planned: newest.clone(), lets_state_go: args.allow_non_restored_state };
+    drop((planned, job));
+    let (options, labels) = args.run.options(plan)?;
+    start_log(LevelFilter::WARN, None);
+    service::raise_descriptors();
+    args.run.finish(live::shown(!args.run.quiet, |show| embedded::run_version(options, labels, version, show)))
+}
+
+/// Ends the process for `--help`, `--version` and wrong flags.
+fn parse(job: &Job, plan: &Plan) -> Args {
+    let keep = |text: String| -> &'static str { text.leak() };
+    let command = Args::command()
+        .name(keep(plan.name.clone()))
+        .about(format!("The EdgeFlow job `{}`", plan.name))
+        .version(keep(about::version(job)))
+        .after_help(about::tables_and_variables(job, plan, &variables::defaults(job)));
+    Args::from_arg_matches(&command.get_matches()).unwrap_or_else(|error| error.exit())
+}
+
+/// RUST_LOG may have a level, and levels of modules. The larger syntax of `efctl` needs a library of regular expressions.
+fn start_log(level: LevelFilter, logs: Option<Logs>) {
+    let given = std::env::var("RUST_LOG").ok().filter(|text| !text.is_empty());
+    let filter = given.and_then(|text| text.parse().ok()).unwrap_or_else(|| Targets::new().with_default(level));
+    // What cannot be written is let go: by default the library says so on standard error, and panics if it cannot.
+    let stderr = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).log_internal_errors(false);
+    let logs = logs.map(|logs| logs.with_filter(LevelFilter::INFO));
+    tracing_subscriber::registry().with(stderr.with_filter(filter)).with(logs).init();
+}

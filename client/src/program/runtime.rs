@@ -1,0 +1,77 @@
+//! What a runtime says of itself. A line in its file has its version, its processor and its cargo features, so that `efctl build`
+//! can choose among runtimes that this machine cannot run.
+
+use ef_proto::features::Feature;
+use std::collections::BTreeSet;
+use std::hint::black_box;
+
+const MARK: &str = "\0EdgeFlow runtime: ";
+const LINE_BYTES_MAX: usize = 320;
+static LINE: [u8; LINE_BYTES_MAX] = line();
+
+/// Features that bring libraries of their own.
+macro_rules! libraries {
+    ($($feature:literal)+) => { [$(($feature, cfg!(feature = $feature))),+] };
+}
+const LIBRARIES: &[(&str, bool)] = &libraries!("functions" "http" "kafka" "mqtt" "onnx" "postgres" "redis" "regex" "remote-stores" "rocksdb" "schema-registry" "wasm");
+
+/// All features of runtimes, and whether this one has them.
+pub const FEATURES: [(&str, bool); Feature::ALL.len() + LIBRARIES.len()] = {
+    let (mut all, mut at) = ([("", false); _], 0);
+    while at < all.len() {
+        all[at] = match at.checked_sub(Feature::ALL.len()) {
+            Some(library) => LIBRARIES[library],
+            None => (Feature::ALL[at].name(), Feature::ALL[at].is_built()),
+        };
+        at += 1;
+    }
+    all
+};
+
+/// The mark, and words that each end with a blank. Zeros fill the rest.
+const fn line() -> [u8; LINE_BYTES_MAX] {
+    const fn add<'a>(rest: &'a mut [u8], word: &str) -> &'a mut [u8] {
+        let (place, rest) = rest.split_at_mut(word.len());
+        place.copy_from_slice(word.as_bytes());
+        rest
+    }
+    let processor = if cfg!(target_arch = "arm") { "armv7" } else { std::env::consts::ARCH };
+    let (mut line, mut at) = ([0; _], 0);
+    let mut rest = add(add(add(add(&mut line, MARK), concat!(env!("CARGO_PKG_VERSION"), " ")), processor), " ");
+    while at < FEATURES.len() {
+        if let (feature, true) = FEATURES[at] {
+            rest = add(add(rest, feature), " ");
+        }
+        at += 1;
+    }
+    line
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Runtime {
+    pub version: String,
+    /// `x86_64`, `aarch64` or `armv7`.
+    pub processor: String,
+    pub features: BTreeSet<String>,
+}
+
+impl Runtime {
+    /// The runtime of this process.
+    pub fn own() -> Runtime {
+        // The line must stand in the file in one piece, and once.
+        Runtime::parse(&black_box(&LINE)[MARK.len()..]).expect("the line is well-formed")
+    }
+
+    /// None: the file is no runtime.
+    pub fn of(file: &[u8]) -> Option<Runtime> {
+        let mark = &black_box(&LINE)[..MARK.len()];
+        memchr::memmem::find_iter(file, mark).find_map(|at| Runtime::parse(&file[at + MARK.len()..]))
+    }
+
+    fn parse(bytes: &[u8]) -> Option<Runtime> {
+        let end = bytes.iter().take(LINE_BYTES_MAX).position(|byte| *byte == 0)?;
+        let mut words = str::from_utf8(&bytes[..end]).ok()?.split_terminator(' ').map(str::to_owned);
+        let (version, processor) = (words.next()?, words.next()?);
+        Some(Runtime { version, processor, features: words.collect() })
+    }
+}

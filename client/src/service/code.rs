@@ -1,0 +1,53 @@
+//! Memory that the program's own code takes. A start runs through much code that is not needed again, and its pages would
+//! stay with the process until the machine runs short of memory.
+
+use std::ffi::{c_int, c_void};
+use std::time::Duration;
+
+/// By then the start is over.
+const STARTED: Duration = Duration::from_secs(2);
+
+/// Gives back the pages of code and constants that the start has read. Those that the process still needs come back from the
+/// file cache.
+pub async fn release_after_start() {
+    tokio::time::sleep(STARTED).await;
+    release();
+}
+
+fn release() {
+    // SAFETY: the callback only reads what the loader hands to it.
+    unsafe { libc::dl_iterate_phdr(Some(release_file), std::ptr::null_mut()) };
+}
+
+/// The loader calls this for the program and for each of its libraries.
+unsafe extern "C" fn release_file(file: *mut libc::dl_phdr_info, _: usize, _: *mut c_void) -> c_int {
+    // SAFETY: the description and its headers are valid during the call.
+    let (file, headers) = unsafe { (&*file, std::slice::from_raw_parts((*file).dlpi_phdr, (*file).dlpi_phnum.into())) };
+    // SAFETY: it reads a constant.
+    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+    for segment in headers.iter().filter(|header| header.p_type == libc::PT_LOAD && header.p_flags & libc::PF_W == 0) {
+        let first = file.dlpi_addr as usize + segment.p_vaddr as usize;
+        // Whole pages only: the first and the last may hold a writable segment too.
+        let (start, end) = (first.next_multiple_of(page), (first + segment.p_memsz as usize) / page * page);
+        if start < end {
+            // SAFETY: nothing writes to these pages, so the kernel reads the same bytes from the file again.
+            unsafe { libc::madvise(start as *mut c_void, end - start, libc::MADV_DONTNEED) };
+        }
+    }
+    0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    #[test]
+    fn variables_and_addresses_keep_their_values() {
+        static CHANGED: AtomicU32 = AtomicU32::new(1);
+        static RELOCATED: [&str; 2] = ["one", "two"];
+        CHANGED.store(2, Ordering::Relaxed);
+        release();
+        assert_eq!((CHANGED.load(Ordering::Relaxed), std::hint::black_box(&RELOCATED)[1]), (2, "two"));
+    }
+}

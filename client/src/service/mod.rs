@@ -1,0 +1,160 @@
+//! A process that keeps its jobs in a data directory and has one worker: `efctl serve`, or a program that is a device of a fleet.
+//! The caller starts the coordinator.
+
+pub mod code;
+mod disk;
+
+use crate::cli::exit::Exit;
+use crate::embedded::here;
+use disk::Disk;
+use ef_coordinator::leader::{Config, Handle};
+use ef_coordinator::uplink::Parent;
+use ef_proto::error::{Code, Error};
+use ef_proto::rpc::Hello;
+use ef_tls::member::Clocks;
+use ef_worker::agent::{Home, Host, Logs, nonce};
+use ef_worker::clock::Clock;
+use ef_worker::config::{self, Bugs, Positions};
+use ef_worker::connector::Bridges;
+use ef_worker::resources;
+use ef_worker::secrets::Secrets;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Builder;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// For the project's own tests: publish before the checkpoint has completed; sources do not go back to their checkpoint.
+pub const TEST_COMMIT_EARLY: &str = "EDGEFLOW_TEST_COMMIT_BEFORE_COMPLETION";
+const TEST_SKIP_REPLAY: &str = "EDGEFLOW_TEST_SKIP_REPLAY";
+
+pub fn raise_descriptors() {
+    match ef_store::raise_descriptors() {
+        Ok(most) => tracing::info!("{most} files and connections may be open at a time"),
+        Err(error) => tracing::warn!(%error, "the limit of open files stays as it is"),
+    }
+}
+
+/// Runs a service to its end.
+pub fn run(runtime: &mut Builder, service: impl Future<Output = Result<(), Error>>) -> Result<(), Exit> {
+    raise_descriptors();
+    let runtime = runtime.enable_all().build();
+    let runtime = runtime.map_err(|error| Exit::Failed(format!("cannot start the runtime: {error}")))?;
+    let ended = runtime.block_on(service);
+    runtime.shutdown_timeout(Duration::from_millis(500));
+    ended.map_err(|error| match error.code {
+        Code::Invalid => Exit::Usage(error.message),
+        _ => Exit::Failed(error.message),
+    })
+}
+
+/// The flags of a service's worker.
+pub struct Budget<'a> {
+    pub memory: Option<&'a str>,
+    pub disk: Option<&'a str>,
+    /// None: four for each core.
+    pub slots: Option<u32>,
+}
+
+pub struct Service {
+    /// Names this start.
+    pub nonce: u64,
+    clock: Arc<Clock>,
+    logs: Logs,
+    home: Home,
+    disk: Option<Disk>,
+    memory_bytes: u64,
+    slots: u32,
+    signals: [Signal; 2],
+}
+
+impl Service {
+    /// Takes the data directory. From now on signals are heard.
+    pub fn open(data_dir: &Path, budget: Budget<'_>, clock: Arc<Clock>, logs: Logs) -> Result<Service, Error> {
+        let handler =
+            |kind| signal(kind).map_err(|e| Error::new(Code::Unavailable, format!("cannot handle signals: {e}")));
+        let signals = [handler(SignalKind::terminate())?, handler(SignalKind::interrupt())?];
+        // With a handler a file that may grow no further is an error of the write, and not the end of the process.
+        drop(handler(SignalKind::from_raw(libc::SIGXFSZ))?);
+        let memory_bytes = config::memory_bytes(budget.memory, resources::machine_memory_bytes())?;
+        let disk = Disk::open(data_dir, budget.disk)?;
+        let mut home = Home::open(&data_dir.join("worker"))?;
+        home.room = disk.room.clone();
+        let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
+        let slots = budget.slots.unwrap_or(4 * cores);
+        Ok(Service { nonce: nonce(), clock, logs, home, disk: Some(disk), memory_bytes, slots, signals })
+    }
+
+    /// Watches the disk from now on. A site also logs how long the room for its rows lasts.
+    pub fn watch_disk(&mut self, parent: Option<&Parent>) {
+        let Some(disk) = self.disk.take() else { return };
+        if parent.is_some() {
+            disk.tell();
+        }
+        tokio::spawn(disk.watch());
+    }
+
+    pub fn clocks(&self) -> Clocks {
+        let (time, wall) = (self.clock.clone(), self.clock.clone());
+        Clocks { steady: Arc::new(move || time.steady_ms()), wall: Arc::new(move || wall.now_ms().max(0) as u64) }
+    }
+
+    /// Runs the worker in the coordinator's place until a signal comes, or the coordinator `fails`.
+    pub async fn work(
+        self,
+        (config, handle): (&Config, Handle),
+        bridges: Bridges,
+        secrets_dir: Option<PathBuf>,
+        ready: &mut (dyn FnMut() + Send),
+        fails: impl Future<Output = Error> + Send,
+    ) -> Result<(), Error> {
+        let Service { nonce, clock, logs, home, memory_bytes, slots, signals: [mut terminate, mut interrupt], .. } =
+            self;
+        let identity = Hello {
+            worker: home.id()?,
+            boot: nonce,
+            version: env!("CARGO_PKG_VERSION").into(),
+            tier: config.tier,
+            site: config.rows_site.clone(),
+            labels: config.labels.clone(),
+            slots,
+            memory_bytes,
+            data_address: String::new(),
+            term: 0,
+            deployments: Vec::new(),
+        };
+        let time = clock.clone();
+        let worker = Host {
+            home,
+            identity,
+            coordinator: here(handle),
+            clock,
+            task_clock: Arc::new(move || time.now_ms()),
+            logs,
+            exchange: None,
+            bridges,
+            secrets: Secrets::given(secrets_dir),
+            resumable: true,
+            seen: None,
+            bugs: Bugs {
+                commit_early: std::env::var_os(TEST_COMMIT_EARLY).is_some(),
+                skip_replay: std::env::var_os(TEST_SKIP_REPLAY).map(|_| Positions::default()),
+                ..Bugs::default()
+            },
+        };
+        tokio::spawn(code::release_after_start());
+        let mut failure = None;
+        let ended = worker.run(ready, async {
+            failure = tokio::select! {
+                _ = terminate.recv() => None,
+                _ = interrupt.recv() => None,
+                error = fails => Some(error),
+            };
+        });
+        let left = ended.await?;
+        if left > 0 {
+            tracing::warn!("the tasks of {left} deployments have not left; they end with the process");
+        }
+        failure.map_or(Ok(()), Err)
+    }
+}

@@ -1,0 +1,57 @@
+//! The coordinator of a device: a site that listens on no port. It has the leader and the link of any site; its decisions are in
+//! one file, and its parent plans for it.
+
+use crate::file_log::FileLog;
+use crate::leader::{Config, Handle, Leader, Options};
+use crate::uplink::{self, Parent, Relay};
+use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
+use ef_proto::error::{Code, Error};
+use ef_proto::wire::generated::bridge::bridge_server::BridgeServer;
+use ef_tls::Within;
+use ef_tls::member::Clocks;
+use std::path::Path;
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, JoinSet};
+use tonic::transport::Server;
+
+/// The device's log of decisions in its data directory.
+pub const DECISIONS: &str = "decisions";
+
+pub struct Device {
+    pub handle: Handle,
+    leading: JoinHandle<Result<(), Error>>,
+    /// Ends when it is dropped.
+    _uplink: JoinSet<()>,
+}
+
+impl Device {
+    /// `inside`: where the bridge sinks of the worker in this process call.
+    pub fn start(
+        data_dir: &Path,
+        config: Config,
+        parent: Parent,
+        clocks: Clocks,
+        nonce: u64,
+        inside: Within,
+    ) -> Result<Device, Error> {
+        let (log, outputs) = FileLog::open(&data_dir.join(DECISIONS))?;
+        let options = Options { config, seed: nonce, clock: clocks.steady.clone(), nonce };
+        let (mut leader, handle) = Leader::new(log, outputs, options);
+        let (up, connected) = watch::channel(None);
+        leader.plan_with(uplink::planner(connected.clone()));
+        let relay = Relay::new(handle.clone(), None, None, connected);
+        let bridges = BridgeServer::new(relay).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
+        tokio::spawn(Server::builder().serve_with_incoming(bridges, inside));
+        let uplink = uplink::start(parent, &handle, clocks, up);
+        Ok(Device { handle, leading: tokio::spawn(leader.run(std::future::pending())), _uplink: uplink })
+    }
+
+    /// Waits until the leader ends, which is a failure.
+    pub async fn ended(&mut self) -> Error {
+        match (&mut self.leading).await {
+            Ok(Err(error)) => error,
+            Ok(Ok(())) => Error::new(Code::Internal, "the leader has ended by itself"),
+            Err(error) => Error::new(Code::Internal, format!("the leader failed: {error}")),
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! The log of decisions of a device: one file, one writer, no replication.
+//!
+//! The file is a sequence of records: length and CRC-32 of the rest, a kind, a number, and data. It begins with a snapshot or is
+//! empty. Each record is synced before it is put out, so a crash can tear only the last one, which is then cut off. Compaction
+//! writes a new file and renames it.
+
+use crate::log::{Log, Output};
+use bytes::Bytes;
+use ef_proto::error::{Code, Error};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// Decisions on their way. The leader keeps what finds no room.
+const QUEUE: usize = 64;
+/// The pause before a write that failed is tried again.
+const AGAIN: Duration = Duration::from_millis(200);
+/// The length and the checksum.
+const FRAME: usize = 8;
+
+#[derive(Clone, Debug, PartialEq)]
+enum Record {
+    /// The leader's state as of this index.
+    Snapshot(u64, Bytes),
+    /// A start of the process.
+    Term(u64),
+    Entry(u64, Bytes),
+}
+
+impl Record {
+    fn encode(&self) -> Vec<u8> {
+        let (kind, number, data) = match self {
+            Record::Snapshot(index, data) => (b'S', index, &data[..]),
+            Record::Term(term) => (b'T', term, &[][..]),
+            Record::Entry(index, data) => (b'E', index, &data[..]),
+        };
+        let body = [&[kind], &number.to_le_bytes()[..], data].concat();
+        [&(body.len() as u32).to_le_bytes(), &crc32fast::hash(&body).to_le_bytes(), &body[..]].concat()
+    }
+
+    /// The record at the start of `bytes`, and its length.
+    fn decode(bytes: &[u8]) -> Option<(Record, usize)> {
+        let (length, rest) = bytes.split_first_chunk()?;
+        let (sum, rest) = rest.split_first_chunk()?;
+        let body = rest.get(..u32::from_le_bytes(*length) as usize)?;
+        let (kind, rest) = body.split_first().filter(|(kind, _)| b"STE".contains(kind))?;
+        let (number, data) = rest.split_first_chunk().filter(|_| crc32fast::hash(body) == u32::from_le_bytes(*sum))?;
+        let (number, data) = (u64::from_le_bytes(*number), Bytes::copy_from_slice(data));
+        let record = match kind {
+            b'S' => Record::Snapshot(number, data),
+            b'T' => Record::Term(number),
+            _ => Record::Entry(number, data),
+        };
+        Some((record, FRAME + body.len()))
+    }
+}
+
+/// The whole records of a file, and their length. Err: the position of damage that is no torn end.
+fn records(bytes: &[u8]) -> Result<(Vec<Record>, usize), usize> {
+    let (mut found, mut at) = (Vec::new(), 0);
+    while let Some((record, length)) = Record::decode(&bytes[at..]) {
+        found.push(record);
+        at += length;
+    }
+    match (at + 1..bytes.len()).any(|later| Record::decode(&bytes[later..]).is_some()) {
+        true => Err(at),
+        false => Ok((found, at)),
+    }
+}
+
+enum Order {
+    Propose(Bytes),
+    Compact(u64, Bytes),
+}
+
+pub struct FileLog(mpsc::Sender<Order>);
+
+impl FileLog {
+    /// The caller holds the lock of the directory.
+    pub fn open(path: &Path) -> Result<(FileLog, mpsc::Receiver<Output>), Error> {
+        let failed = |e: io::Error| Error::new(Code::Unavailable, format!("cannot use `{}`: {e}", path.display()));
+        let file = File::options().write(true).create(true).truncate(false).open(path).map_err(failed)?;
+        ef_store::sync_directory(path.parent().unwrap_or(Path::new(""))).map_err(failed)?;
+        let (found, length) = records(&fs::read(path).map_err(failed)?).map_err(|at| {
+            Error::corrupt(format!("`{}` is damaged at byte {at}; restore the directory from a copy", path.display()))
+        })?;
+        // The process before may have died between a write and its sync.
+        file.set_len(length as u64).and_then(|()| file.sync_all()).map_err(failed)?;
+        let (orders, ordered) = mpsc::channel(QUEUE);
+        let (outputs, put_out) = mpsc::channel(QUEUE);
+        let writer = Writer { path: path.into(), file, length: length as u64, term: 0, index: 0, outputs };
+        // The thread ends when the leader has gone.
+        let thread = std::thread::Builder::new().name("decisions".into()).spawn(move || writer.run(found, ordered));
+        thread.map_err(failed)?;
+        Ok((FileLog(orders), put_out))
+    }
+}
+
+impl Log for FileLog {
+    fn propose(&self, data: Bytes) -> Result<(), Error> {
+        self.0.try_send(Order::Propose(data)).map_err(|_| Error::new(Code::Unavailable, "too many decisions wait"))
+    }
+
+    fn compact(&self, index: u64, state: Bytes) {
+        // Without room in the queue the next compaction does the work.
+        let _ = self.0.try_send(Order::Compact(index, state));
+    }
+}
+
+struct Writer {
+    path: PathBuf,
+    file: File,
+    length: u64,
+    term: u64,
+    index: u64,
+    outputs: mpsc::Sender<Output>,
+}
+
+impl Writer {
+    fn run(mut self, found: Vec<Record>, mut orders: mpsc::Receiver<Order>) -> Option<()> {
+        found.into_iter().try_for_each(|record| self.apply(record))?;
+        self.append(Record::Term(self.term + 1))?;
+        self.put_out(Output::Leader { term: self.term })?;
+        loop {
+            match orders.blocking_recv()? {
+                Order::Propose(data) => self.append(Record::Entry(self.index + 1, data))?,
+                Order::Compact(index, state) => {
+                    if let Err(error) = self.compact(index, state) {
+                        tracing::warn!(%error, "`{}` is not shortened yet", self.path.display());
+                    }
+                }
+            }
+        }
+    }
+
+    fn put_out(&self, output: Output) -> Option<()> {
+        self.outputs.blocking_send(output).ok()
+    }
+
+    fn apply(&mut self, record: Record) -> Option<()> {
+        let (index, output) = match record {
+            Record::Term(term) => {
+                self.term = term;
+                return Some(());
+            }
+            Record::Snapshot(index, data) => (index, Output::Restored { index, data }),
+            Record::Entry(index, data) => (index, Output::Applied { index, term: self.term, data }),
+        };
+        self.index = index;
+        self.put_out(output)
+    }
+
+    /// Waits while the disk takes nothing. Each attempt writes the same bytes to the same place.
+    fn append(&mut self, record: Record) -> Option<()> {
+        let (bytes, mut waits) = (record.encode(), false);
+        while let Err(error) = self.file.write_all_at(&bytes, self.length).and_then(|()| self.file.sync_data()) {
+            if !std::mem::replace(&mut waits, true) {
+                tracing::warn!(%error, "decisions wait until `{}` can be written", self.path.display());
+                self.put_out(Output::Full(true))?;
+            }
+            if self.outputs.is_closed() {
+                return None;
+            }
+            std::thread::sleep(AGAIN);
+        }
+        if waits {
+            self.put_out(Output::Full(false))?;
+        }
+        self.length += bytes.len() as u64;
+        self.apply(record)
+    }
+
+    fn compact(&mut self, index: u64, state: Bytes) -> io::Result<()> {
+        let (mut later, _) = records(&fs::read(&self.path)?).map_err(|_| io::ErrorKind::InvalidData)?;
+        later.retain(|record| matches!(record, Record::Entry(at, _) if *at > index));
+        let kept = [Record::Snapshot(index, state), Record::Term(self.term)].into_iter().chain(later);
+        let bytes: Vec<u8> = kept.flat_map(|record| record.encode()).collect();
+        let new = self.path.with_extension("new");
+        let mut file = File::create(&new)?;
+        file.write_all(&bytes)?;
+        file.sync_all()?;
+        fs::rename(&new, &self.path)?;
+        (self.file, self.length) = (file, bytes.len() as u64);
+        ef_store::sync_directory(self.path.parent().unwrap_or(Path::new("")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The log, and what it puts out until it leads.
+    fn open(path: &Path) -> (FileLog, mpsc::Receiver<Output>, Vec<Output>) {
+        let (log, mut outputs) = FileLog::open(path).expect("it opens");
+        let mut first = Vec::new();
+        while !matches!(first.last(), Some(Output::Leader { .. })) {
+            first.push(outputs.blocking_recv().expect("it leads"));
+        }
+        (log, outputs, first)
+    }
+
+    fn applied(index: u64, term: u64, data: &'static str) -> Output {
+        Output::Applied { index, term, data: data.into() }
+    }
+
+    #[test]
+    fn entries_behind_the_snapshot_come_back_in_a_higher_term() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("decisions");
+        let (log, mut outputs, first) = open(&path);
+        assert_eq!(first, [Output::Leader { term: 1 }]);
+        log.propose("a".into()).and_then(|()| log.propose("b".into())).expect("there is room");
+        log.compact(1, "after a".into());
+        log.propose("c".into()).expect("there is room");
+        let all = [applied(1, 1, "a"), applied(2, 1, "b"), applied(3, 1, "c")];
+        assert_eq!([(); 3].map(|()| outputs.blocking_recv().expect("it is recorded")), all);
+        drop((log, outputs));
+        let [_, b, c] = all;
+        let restored = Output::Restored { index: 1, data: "after a".into() };
+        assert_eq!(open(&path).2, [restored, b, c, Output::Leader { term: 2 }]);
+    }
+
+    #[test]
+    fn a_torn_end_is_cut_off_and_damage_before_it_is_refused() {
+        let all = [Record::Term(1), Record::Entry(1, "first".into()), Record::Entry(2, "second".into())];
+        let bytes: Vec<u8> = all.iter().flat_map(Record::encode).collect();
+        let whole = bytes.len() - all[2].encode().len();
+        for (end, zeros) in (whole..bytes.len()).flat_map(|end| [(end, 0), (end, 100)]) {
+            assert_eq!(records(&[&bytes[..end], &vec![0; zeros]].concat()), Ok((all[..2].to_vec(), whole)));
+        }
+        for at in 0..whole {
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 0x40;
+            assert!(records(&damaged).is_err(), "byte {at}");
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! The leader's side of its log: decisions and snapshots as values. A log that stores them gets JSON.
+
+use crate::audit::Author;
+use crate::log::{Log, Output};
+use crate::meta::{Command, Meta};
+use ef_proto::error::{Code, Error};
+use serde::{Deserialize, Serialize};
+use std::task::{Context, Poll};
+use tokio::sync::mpsc;
+
+/// What is recorded: a command, and who waits for it.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Entry {
+    pub id: u64,
+    /// Of the process that proposed it; another one's numbers mean nothing to us.
+    pub by: u64,
+    /// Whose call caused it. None: a rule of the leader's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub author: Option<Author>,
+    pub command: Command,
+}
+
+pub(super) type Recorded = Output<Box<Entry>, Box<Meta>>;
+
+/// As [`Log`].
+pub(super) trait Decisions: Send + Sync {
+    /// Err: too much waits already.
+    fn propose(&self, entry: Box<Entry>) -> Result<(), Box<Entry>>;
+
+    fn compact(&self, index: u64, state: &Meta);
+
+    /// None: the log has ended.
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Recorded, Error>>>;
+}
+
+pub(super) struct Stored<L> {
+    pub log: L,
+    pub outputs: mpsc::Receiver<Output>,
+}
+
+impl<L: Log> Decisions for Stored<L> {
+    fn propose(&self, entry: Box<Entry>) -> Result<(), Box<Entry>> {
+        match self.log.propose(serde_json::to_vec(&entry).expect("plain data").into()) {
+            Err(error) if error.code == Code::Unavailable => return Err(entry),
+            Err(error) => tracing::error!(%error, "the log refuses a decision"),
+            Ok(()) => {}
+        }
+        Ok(())
+    }
+
+    fn compact(&self, index: u64, state: &Meta) {
+        self.log.compact(index, state.encode().into());
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Recorded, Error>>> {
+        self.outputs.poll_recv(context).map(|output| output.map(decode))
+    }
+}
+
+fn decode(output: Output) -> Result<Recorded, Error> {
+    Ok(match output {
+        Output::Leader { term } => Output::Leader { term },
+        Output::Follower { term } => Output::Follower { term },
+        Output::Full(is_full) => Output::Full(is_full),
+        Output::Restored { index, data } => Output::Restored { index, data: Box::new(Meta::decode(&data)?) },
+        Output::Applied { index, term, data } => {
+            let data = serde_json::from_slice(&data)
+                .map_err(|e| Error::corrupt(format!("log entry {index} does not read back: {e}")))?;
+            Output::Applied { index, term, data }
+        }
+    })
+}

@@ -1,0 +1,45 @@
+//! Where the leader's texts are planned: in this process, or for a device by its parent.
+
+use crate::planner::Planned;
+use ef_proto::error::Error;
+use ef_proto::wire::generated::control::PlanRequest;
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+
+#[cfg(feature = "sql")]
+mod here;
+
+#[cfg(feature = "sql")]
+pub use here::plan_here;
+
+/// Asks the parent, and waits as long as it is away. An error is the planner's refusal: the leader takes it for a property of
+/// the text.
+pub type Ask = Arc<dyn Fn(PlanRequest) -> Pin<Box<dyn Future<Output = Result<Planned, Error>> + Send>> + Send + Sync>;
+
+#[derive(Clone, Default)]
+pub enum Planner {
+    #[default]
+    Here,
+    Above(Ask),
+}
+
+impl Planner {
+    pub(super) async fn plan(&self, request: PlanRequest) -> Result<Planned, Error> {
+        match self {
+            Planner::Here => plan_here(request).await,
+            Planner::Above(ask) => ask(request).await,
+        }
+    }
+}
+
+impl fmt::Debug for Planner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if matches!(self, Planner::Here) { "Here" } else { "Above" })
+    }
+}
+
+#[cfg(not(feature = "sql"))]
+pub async fn plan_here(_: PlanRequest) -> Result<Planned, Error> {
+    Err(Error::not_built("the planner"))
+}

@@ -1,0 +1,46 @@
+//! The planner of this process, for a text whose files are on another machine.
+
+use crate::planner::{self, ModelInspector, Planned};
+use ef_proto::error::{Code, Error};
+use ef_proto::plan::Model;
+use ef_proto::schema::Schema;
+use ef_proto::wire::generated::control::PlanRequest;
+use std::collections::BTreeMap;
+
+/// The planner recurses and takes its time: it does not run on the runtime's threads.
+pub async fn plan_here(PlanRequest { sql, vars, models, options }: PlanRequest) -> Result<Planned, Error> {
+    let options = serde_json::from_str(&options).map_err(|e| Error::invalid(format!("the planner's options: {e}")))?;
+    let work =
+        move || planner::plan_part(&sql, &vars, options, &Models(models)).map_err(|e| Error::invalid(e.to_string()));
+    tokio::task::spawn_blocking(work).await.map_err(|e| Error::new(Code::Internal, format!("planning: {e}")))?
+}
+
+/// What the submitter's inference runtime said of its model files, and what its descriptor files hold: this process has
+/// neither.
+struct Models(BTreeMap<String, Vec<u8>>);
+
+impl ModelInspector for Models {
+    fn inspect(
+        &self,
+        path: &str,
+        _inputs: &Schema,
+        _outputs: &Schema,
+        _options: &BTreeMap<String, String>,
+    ) -> Result<Model, String> {
+        let model = self.0.get(path);
+        let model =
+            model.ok_or_else(|| format!("nothing is known of `{path}`; submit with `efctl submit`, which reads it"))?;
+        Model::decode(model).map_err(|error| error.message)
+    }
+
+    fn module(&self, path: &str) -> Result<Vec<u8>, String> {
+        let found = self.0.get(&planner::module_key(path)).cloned();
+        found.ok_or_else(|| format!("nothing is known of `{path}`; submit with `efctl submit`, which reads it"))
+    }
+
+    fn descriptor(&self, path: &str, message: &str) -> Result<String, String> {
+        let found = self.0.get(&planner::descriptor_key(path, message)).cloned();
+        let found = found.and_then(|text| String::from_utf8(text).ok());
+        found.ok_or_else(|| format!("nothing is known of `{path}`; submit with `efctl submit`, which reads it"))
+    }
+}

@@ -1,0 +1,160 @@
+//! `ef-coordinator`: the flags are checked here; `process` does the rest, until a signal ends it.
+
+use crate::flags::{Place, Tls};
+use crate::leader::Config;
+use crate::process::{Coordinator, Options, state_place};
+use anyhow::{Context, bail};
+use clap::Parser;
+use ef_proto::place::Tier;
+use std::hash::{BuildHasher, RandomState};
+use std::io::Write;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use tokio::signal::unix::{SignalKind, signal};
+
+#[derive(Parser)]
+#[command(
+    name = "ef-coordinator",
+    version,
+    about = "EdgeFlow's coordinator: plans jobs, places them on workers, drives checkpoints"
+)]
+struct Args {
+    /// Where workers and efctl dial in; port 0 takes a free one
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7070")]
+    listen: SocketAddr,
+    /// Health, metrics and the HTTP API (default: 127.0.0.1:7071, or a free port if that is taken)
+    #[arg(long, value_name = "HOST:PORT")]
+    http: Option<SocketAddr>,
+    /// What the coordinator must not forget
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// Where checkpoints go: a directory that all workers see, or s3://, gs://, az://, abfs://
+    #[arg(long, value_name = "DIR|URL")]
+    state: PathBuf,
+    /// How often workers say that they are there
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration)]
+    heartbeat_interval: u64,
+    /// After this long without a sign of life a worker is lost, and its tasks start elsewhere
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
+    heartbeat_timeout: u64,
+    /// Listen on other addresses than this machine's own without TLS and login: in a network that you trust
+    #[arg(long)]
+    insecure: bool,
+    #[command(flatten)]
+    place: Place,
+    #[command(flatten)]
+    tls: Tls,
+    /// For the project's own tests: do not end what a new deployment replaces
+    #[arg(long, hide = true)]
+    test_skip_fence: bool,
+    /// For the project's own tests: give epochs out a second time
+    #[arg(long, hide = true)]
+    test_reuse_epoch: bool,
+}
+
+fn duration(text: &str) -> Result<u64, String> {
+    let parsed = ef_proto::connector::parse_duration_ms(text).filter(|ms| *ms > 0);
+    parsed.ok_or_else(|| format!("`{text}` is not a duration; `1s` and `500ms` are"))
+}
+
+pub fn main() -> std::process::ExitCode {
+    let args = Args::parse();
+    let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "info".into());
+    // What cannot be written is let go: by default the library says so on standard error, and panics if it cannot.
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    log.log_internal_errors(false).init();
+    match ef_store::raise_descriptors() {
+        Ok(most) => tracing::info!("{most} files and connections may be open at a time"),
+        Err(error) => tracing::warn!(%error, "the limit of open files stays as it is"),
+    }
+    let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            tracing::error!(%error, "cannot start the runtime");
+            return std::process::ExitCode::FAILURE;
+        }
+    };
+    let ended = runtime.block_on(run(args));
+    runtime.shutdown_timeout(Duration::from_millis(500));
+    match ended {
+        Ok(()) => std::process::ExitCode::SUCCESS,
+        Err(error) => {
+            // Nobody may be listening any more.
+            let _ = writeln!(std::io::stderr(), "error: {error:#}");
+            std::process::ExitCode::FAILURE
+        }
+    }
+}
+
+async fn run(args: Args) -> anyhow::Result<()> {
+    if args.heartbeat_timeout <= args.heartbeat_interval {
+        bail!("--heartbeat-timeout must be longer than --heartbeat-interval");
+    }
+    std::fs::create_dir_all(&args.data_dir)
+        .with_context(|| format!("cannot make the data directory {}", args.data_dir.display()))?;
+    let nonce = RandomState::new().hash_one(std::process::id());
+    let labels = args.place.labels.read()?;
+    let (tier, has_place) = (args.place.tier, args.place.site.is_some() || !labels.is_empty());
+    let parent = args.place.given(labels, args.tls.files(), args.insecure).settle(&args.data_dir, nonce).await?;
+    if parent.is_none() && has_place {
+        bail!(
+            "--site and --label say where a coordinator below another one is; say with --parent URL which one that is"
+        );
+    }
+    let (site, labels) = parent.as_ref().map(|parent| (parent.site.clone(), parent.labels.clone())).unwrap_or_default();
+    let config = Config {
+        heartbeat_interval_ms: args.heartbeat_interval,
+        heartbeat_timeout_ms: args.heartbeat_timeout,
+        tier: parent.as_ref().map(|parent| parent.tier).or(tier).unwrap_or(Tier::Cloud),
+        rows_site: site.clone(),
+        site,
+        labels,
+        skip_fence: args.test_skip_fence,
+        reuse_epoch: args.test_reuse_epoch,
+        ..Config::new(state_place(&args.state)?)
+    };
+    let mut coordinator = Coordinator::start(Options {
+        listen: args.listen,
+        http: args.http,
+        insecure: args.insecure,
+        tls: args.tls.tls,
+        certificates: args.tls.files(),
+        lives: args.tls.lives(),
+        names: args.tls.name,
+        data_dir: args.data_dir,
+        config,
+        clock: Arc::new(clock()),
+        wall: Arc::new(wall_ms),
+        nonce,
+        parent,
+        local: None,
+        inside: None,
+    })
+    .await?;
+    let _ = writeln!(std::io::stdout(), "{}", coordinator.ready).and_then(|()| std::io::stdout().flush());
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let ended = tokio::select! {
+        _ = interrupt.recv() => Ok(()),
+        _ = terminate.recv() => Ok(()),
+        error = coordinator.ended() => Err(error.into()),
+    };
+    coordinator.stop().await;
+    ended
+}
+
+fn wall_ms() -> u64 {
+    #[expect(clippy::disallowed_methods, reason = "the time of day, handed to everything below as an argument")]
+    let now = SystemTime::now();
+    now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}
+
+/// Milliseconds since the epoch as of the start, plus what has passed since: a step of the wall clock ends no time-out.
+fn clock() -> impl Fn() -> u64 + Send + Sync {
+    #[expect(clippy::disallowed_methods, reason = "the driver's clock, handed to everything below as an argument")]
+    let (wall, started) = (SystemTime::now(), Instant::now());
+    let wall = wall.duration_since(UNIX_EPOCH).unwrap_or_default();
+    move || (wall + started.elapsed()).as_millis() as u64
+}

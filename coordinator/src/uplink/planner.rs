@@ -1,0 +1,54 @@
+//! The planner of a device, which is its parent's.
+
+use super::relay::Above;
+use crate::leader::Planner;
+use crate::planner::Planned;
+use ef_proto::error::{Code, Error};
+use ef_proto::wire::generated::control::PlanRequest;
+use ef_proto::wire::generated::control::sites_client::SitesClient;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The pause after a call that the parent has not answered.
+const AGAIN: Duration = Duration::from_secs(1);
+/// A plan with the modules of its functions.
+const ANSWER_BYTES_MAX: usize = 32 << 20;
+
+/// `up` has the way to the parent while that answers.
+pub fn planner(up: watch::Receiver<Option<Above>>) -> Planner {
+    Planner::Above(Arc::new(move |request| Box::pin(ask(up.clone(), request))))
+}
+
+async fn ask(mut up: watch::Receiver<Option<Above>>, request: PlanRequest) -> Result<Planned, Error> {
+    loop {
+        let channel = up.borrow_and_update().as_ref().map(|above| above.channel.clone());
+        let call = async {
+            let Some(channel) = channel else { return std::future::pending().await };
+            SitesClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX).plan(request.clone()).await
+        };
+        let status = tokio::select! {
+            answer = call => match answer {
+                Ok(planned) => return Planned::from_wire(planned.into_inner()),
+                Err(status) => status,
+            },
+            changed = up.changed() => match changed {
+                Ok(()) => continue,
+                // The process is about to end. An error would count as a refusal of the text.
+                Err(_) => std::future::pending().await,
+            },
+        };
+        let error = Error::from_status(&status);
+        match error.code {
+            // An older parent has no such call, or no row for it in its table of permissions.
+            _ if matches!(status.code(), tonic::Code::Unimplemented | tonic::Code::PermissionDenied) => {
+                return Err(Error::invalid(format!(
+                    "the parent does not plan for this device ({error}); it needs a version of EdgeFlow that has `efctl build`"
+                )));
+            }
+            Code::Invalid => return Err(error),
+            _ => tracing::debug!(%error, "the parent has not planned a text yet"),
+        }
+        tokio::time::sleep(AGAIN).await;
+    }
+}

@@ -1,0 +1,145 @@
+//! The job inside a device's program, and what it changes in the job of the same name that the parent wants.
+//!
+//! The later change wins. A device starts with the parent's text. A program with another text than the one before replaces it,
+//! until the parent sends a new revision. Values of variables that the program is started with hold for every text.
+
+use super::steward::{Text, Wanted};
+use ef_proto::error::Error;
+use ef_proto::keys::hash_bytes;
+use ef_proto::wire::generated::control::SubmitRequest;
+use ef_tls::write_private;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+const SEEN: &str = "program.json";
+
+#[derive(Clone, Debug, Default)]
+pub struct Program {
+    /// Name, text, models and fixed variables, and whether the text may leave state behind.
+    pub job: SubmitRequest,
+    /// For variables that the parent's text has no value for.
+    pub defaults: BTreeMap<String, String>,
+    /// The values of this start, as they stand in SQL.
+    pub values: BTreeMap<String, String>,
+}
+
+/// Hashes of the job and the values of the last start.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+struct Seen {
+    job: u64,
+    values: u64,
+}
+
+fn hash(value: &impl Serialize) -> u64 {
+    hash_bytes(&serde_json::to_vec(value).expect("plain data"))
+}
+
+fn text_hash(request: &SubmitRequest) -> u64 {
+    hash(&(&request.sql, &request.vars, &request.models))
+}
+
+impl Program {
+    pub(super) fn give_values(&self, request: &mut SubmitRequest) {
+        if request.name == self.job.name {
+            request.vars.extend(self.values.clone());
+        }
+    }
+
+    /// Compares the program with that of the last start. `change_wanted` changes the list on the disk, which comes first: after a
+    /// crash between the two writes the same change is made again.
+    pub(super) fn settle(
+        &self,
+        directory: &Path,
+        change_wanted: impl FnOnce(&dyn Fn(&mut Wanted)) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let path = directory.join(SEEN);
+        let before: Option<Seen> = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let now = self.seen();
+        match before {
+            Some(before) if before == now => return Ok(()),
+            Some(before) => change_wanted(&|wanted| self.change(before, wanted))?,
+            None => {}
+        }
+        write_private(&path, &serde_json::to_string(&now).expect("plain data"))
+    }
+
+    fn seen(&self) -> Seen {
+        Seen { job: hash(&self.job), values: hash(&self.values) }
+    }
+
+    /// Makes the steward submit the job again.
+    fn change(&self, before: Seen, wanted: &mut Wanted) {
+        for text in wanted.jobs.values_mut().filter(|text| text.request.name == self.job.name) {
+            if before.job != self.seen().job {
+                self.replace(text);
+            }
+            text.before = text.runs();
+            text.here.clear();
+        }
+    }
+
+    fn replace(&self, text: &mut Text) {
+        let request = &mut text.request;
+        let above = text.replaced.unwrap_or_else(|| text_hash(request));
+        request.sql.clone_from(&self.job.sql);
+        request.models.clone_from(&self.job.models);
+        request.allow_non_restored_state = self.job.allow_non_restored_state;
+        request.vars.extend(self.job.vars.clone());
+        for (name, value) in &self.defaults {
+            request.vars.entry(name.clone()).or_insert_with(|| value.clone());
+        }
+        text.replaced = (text_hash(request) != above).then_some(above);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn program(sql: &str, url: &str) -> Program {
+        let job = SubmitRequest { name: "pumps".into(), sql: sql.into(), ..SubmitRequest::default() };
+        Program { job, values: [("url".into(), url.into())].into(), ..Program::default() }
+    }
+
+    fn running(name: &str) -> Text {
+        let request = SubmitRequest { name: name.into(), sql: "above".into(), ..SubmitRequest::default() };
+        Text { revision: 3, request, here: "j".into(), ..Text::default() }
+    }
+
+    /// The job `pumps` after a start of each program, with a leader that takes each text.
+    fn after(programs: &[Program]) -> Text {
+        let directory = tempfile::tempdir().expect("a directory");
+        let jobs = [("a".into(), running("pumps")), ("b".into(), running("other"))].into();
+        let mut wanted = Wanted { jobs, ..Wanted::default() };
+        for program in programs {
+            wanted.jobs.values_mut().for_each(|text| text.here = "j".into());
+            let change_wanted = |change: &dyn Fn(&mut Wanted)| {
+                change(&mut wanted);
+                Ok(())
+            };
+            program.settle(directory.path(), change_wanted).expect("writable");
+        }
+        assert_eq!(wanted.jobs["b"], running("other"));
+        wanted.jobs["a"].clone()
+    }
+
+    #[test]
+    fn first_program_and_the_same_one_again_change_nothing() {
+        assert_eq!(after(&[program("one", "x"), program("one", "x")]), running("pumps"));
+    }
+
+    #[test]
+    fn other_values_submit_the_text_of_the_parent_again() {
+        let text = after(&[program("one", "x"), program("one", "y")]);
+        assert_eq!(text, Text { here: String::new(), before: 3, ..running("pumps") });
+    }
+
+    #[test]
+    fn another_program_brings_its_text_which_counts_as_its_own_while_it_differs() {
+        let text = after(&[program("one", "x"), program("two", "x")]);
+        assert_eq!((text.request.sql.as_str(), text.here.as_str(), text.replaced.is_some()), ("two", "", true));
+        let text = after(&[program("one", "x"), program("two", "x"), program("above", "x")]);
+        assert_eq!((text.request.sql.as_str(), text.replaced), ("above", None));
+    }
+}

@@ -1,0 +1,63 @@
+//! Features of EdgeFlow's own code that a runtime for small programs may leave out.
+//!
+//! All builds have all of them, but one with the cargo feature `lean`: it has those that are named. Each feature is
+//! entered behind a constant condition, and the linker drops what no condition reaches. So its code is compiled and linted in
+//! every build.
+
+use crate::error::Error;
+
+/// Whether this build can be a worker or a coordinator of a cluster.
+pub const CLUSTER: bool = !cfg!(feature = "lean");
+
+macro_rules! features {
+    ($($variant:ident $feature:literal $what:literal;)+) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Feature {
+            $(#[doc = $what] $variant),+
+        }
+
+        impl Feature {
+            pub const ALL: &[Feature] = &[$(Feature::$variant),+];
+
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Feature::$variant => $feature),+
+                }
+            }
+
+            const fn what(self) -> &'static str {
+                match self {
+                    $(Feature::$variant => $what),+
+                }
+            }
+
+            #[inline(always)]
+            pub const fn is_built(self) -> bool {
+                match self {
+                    $(Feature::$variant => CLUSTER || cfg!(feature = $feature)),+
+                }
+            }
+        }
+    };
+}
+
+features! {
+    Avro "avro" "the format Avro";
+    Joins "joins" "joins";
+    Patterns "patterns" "MATCH_RECOGNIZE";
+    Protobuf "protobuf" "the format Protobuf";
+    Ranks "ranks" "OVER, Top-N and deduplication";
+    Site "site" "bridges and the link to a parent";
+    Tls "tls" "TLS to MQTT brokers";
+    Trees "trees" "models";
+    Zones "zones" "the rules of named time zones";
+}
+
+impl Feature {
+    pub fn missing(self) -> Error {
+        let (what, feature) = (self.what(), self.name());
+        Error::invalid(format!(
+            "this program's runtime lacks {what}; build the program again with `efctl build --with {feature}`"
+        ))
+    }
+}

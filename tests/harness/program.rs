@@ -1,0 +1,28 @@
+//! Programs that `efctl build` makes. They get the `ef-runtime` beside the tests, or the file that `EDGEFLOW_RUNTIME` names.
+
+use crate::process::{Host, binary};
+use crate::{Done, Run};
+use std::path::{Path, PathBuf};
+
+pub fn runtime() -> PathBuf {
+    std::env::var_os("EDGEFLOW_RUNTIME").map_or_else(|| binary("ef-runtime"), PathBuf::from)
+}
+
+/// `efctl build` of this text as the job `pump`, into the file `pump` in `directory`.
+pub fn try_build(directory: &Path, sql: &str, args: &[&str]) -> Done {
+    std::fs::write(directory.join("pump.sql"), sql).expect("the test's own directory is writable");
+    let build = Run::new(directory, &["build", "pump.sql"]).args(args);
+    if args.contains(&"--runtime") { build } else { build.arg("--runtime").arg(runtime()) }.done()
+}
+
+/// The program's path.
+#[track_caller]
+pub fn build(directory: &Path, sql: &str, args: &[&str]) -> PathBuf {
+    try_build(directory, sql, args).success();
+    directory.join("pump")
+}
+
+/// The program in `directory`, with that as its working directory.
+pub fn run(directory: &Path, args: &[&str]) -> Run {
+    Run::file(&directory.join("pump"), &Host::loopback(), directory, args)
+}

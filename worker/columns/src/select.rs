@@ -1,0 +1,27 @@
+//! Rows of several columns of one type in one column. Arrow's kernels for this have 300 kB of code, most of it for dictionaries,
+//! which no plan has.
+
+use arrow_array::{Array, ArrayRef, UInt32Array, make_array};
+use arrow_data::transform::MutableArrayData;
+use arrow_schema::ArrowError;
+
+/// All rows of the parts, of which there is at least one.
+pub fn concat(parts: &[&dyn Array]) -> Result<ArrayRef, ArrowError> {
+    let parts: Vec<_> = parts.iter().map(|part| part.to_data()).collect();
+    if parts.is_empty() || parts.iter().any(|part| part.data_type() != parts[0].data_type()) {
+        return Err(ArrowError::InvalidArgumentError("columns of one type are expected".into()));
+    }
+    let mut all = MutableArrayData::new(parts.iter().collect(), false, parts.iter().map(|part| part.len()).sum());
+    for (number, part) in parts.iter().enumerate() {
+        all.try_extend(number, 0, part.len())?;
+    }
+    Ok(make_array(all.freeze()))
+}
+
+/// The rows at these places: each is the number of a part and of a row in it. All parts are copied once.
+pub fn interleave(parts: &[&dyn Array], places: &[(usize, usize)]) -> Result<ArrayRef, ArrowError> {
+    let mut starts = vec![0];
+    parts.iter().for_each(|part| starts.push(starts[starts.len() - 1] + part.len()));
+    let rows = UInt32Array::from_iter_values(places.iter().map(|(part, row)| (starts[*part] + row) as u32));
+    arrow_select::take::take(&concat(parts)?, &rows, None)
+}
