@@ -76,6 +76,11 @@ impl Inbox {
         &self.outstanding
     }
 
+    /// Number of acknowledgements that are not sent yet.
+    pub fn owed(&self) -> usize {
+        self.owed.len()
+    }
+
     /// Whether subscribing has to wait.
     pub fn hold(&self) -> bool {
         self.unsettled.is_some()

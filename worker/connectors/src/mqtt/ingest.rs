@@ -3,8 +3,10 @@
 //! The connection's thread parses packets where they lie, appends them to the chunk that fills, hands a chunk over as
 //! soon as the writer is idle (so what arrives during one fsync shares the next), and sends the acknowledgements that a
 //! sync has set free. It stops reading when chunk and writer are full: TCP holds the broker back. It dials for ever.
+//! While messages come fast, it pauses after each chunk ([`rest`]).
 
 mod receive;
+mod rest;
 mod words;
 
 use super::inbox::{Action, Event, Inbox};
@@ -25,6 +27,7 @@ use ef_proto::connector::MqttSource;
 use ef_proto::rpc::ObstacleKind;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use rest::Rest;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
@@ -140,6 +143,7 @@ impl Ingest {
             sheds: false,
         };
         let run = Box::new(move || {
+            connection.shared.connection.get_or_init(std::thread::current);
             runtime.block_on(connection.run());
             // Does not wait for a running DNS query.
             runtime.shutdown_background();
@@ -276,9 +280,21 @@ impl Connection {
         self.skip = 0;
         let mut subscribe = self.greet(&link.ack);
         let mut leave_by = None;
+        // Messages that wait for a checkpoint or for a release use up the broker's window in ways that a round does not show.
+        let mut rest = Rest::new(link.round_trip, self.acks != Acks::Checkpoint && self.subscription.qos < 2);
         loop {
+            let before = self.inbox.next();
             self.parse(&mut link.input)?;
-            self.hand_over();
+            // A round takes all that has arrived: TLS and the read buffer return it in pieces.
+            while self.is_open() && !rest.is_on() && link.read_ready().await.map_err(|why| self.lost(&why))? {
+                self.parse(&mut link.input)?;
+            }
+            let (owed, bytes) = (self.inbox.owed(), self.chunk.len());
+            if self.hand_over() {
+                rest.after_round(owed, bytes);
+            } else if self.inbox.next() > before {
+                rest.after_read();
+            }
             // Also needed without a new record: an acknowledgement that was lost is sent again.
             self.acknowledge(self.safe(), &mut link.out);
             if !self.inbox.hold() {
@@ -293,17 +309,32 @@ impl Connection {
                     return Ok(());
                 }
             }
-            let open = self.is_open();
+            if link.is_sent() && rest.park() {
+                if let Ok(report) = self.reports.try_recv() {
+                    rest.after_sync();
+                    self.on_report(report)?;
+                }
+                continue;
+            }
+            let open = self.is_open() && !rest.is_on();
             let wake = self.shared.clone();
             tokio::select! {
+                // The last timer is not even set when the acknowledgements leave at once.
+                biased;
                 () = wake.wake.notified() => {}
                 () = at(leave_by) => {}
-                Some(report) = self.reports.recv() => self.on_report(report)?,
-                exchanged = link.exchange(open) => {
-                    exchanged.map_err(|why| Trouble::Passing(format!("{}: {why}", self.place())))?;
+                Some(report) = self.reports.recv() => {
+                    rest.after_sync();
+                    self.on_report(report)?;
                 }
+                exchanged = link.exchange(open) => exchanged.map_err(|why| self.lost(&why))?,
+                () = at(rest.until()) => rest.end(),
             }
         }
+    }
+
+    fn lost(&self, why: &str) -> Trouble {
+        Trouble::Passing(format!("{}: {why}", self.place()))
     }
 
     /// All records below this number may be acknowledged.
@@ -334,18 +365,18 @@ impl Connection {
         !ends && self.chunk.len() < CHUNK_BYTES && (self.work.is_some() || !self.shared.ring_is_full())
     }
 
-    /// Hands the open chunk to the writer, if it is idle, or to the task.
-    fn hand_over(&mut self) {
+    /// Hands the open chunk to the writer, if it is idle, or to the task. True: a new chunk is open.
+    fn hand_over(&mut self) -> bool {
         if self.shared.paused.get() && self.is_written() {
             self.shared.settled.set(true);
         }
         if self.chunk.is_empty() || self.writing {
-            return;
+            return false;
         }
         let end = self.chunk.end();
         let full = std::mem::replace(&mut self.chunk, Chunk::new(end, 0));
         // Space for a similar amount; the capacity shrinks again after a burst.
-        let like_it = (full.len() + full.len() / 4).next_multiple_of(16 << 10).min(CHUNK_BYTES + (64 << 10));
+        let like_it = (full.len() + full.len() / 4).next_multiple_of(4 << 10).min(CHUNK_BYTES + (16 << 10));
         self.capacity = like_it.max(self.capacity / 2);
         let first = full.first();
         let sealed = full.seal();
@@ -361,6 +392,7 @@ impl Connection {
                 Err(_) => self.shared.fail(Error::new(Code::Internal, "the thread of the ingest log has ended")),
             },
         }
+        self.chunk.is_empty()
     }
 
     fn acknowledge(&mut self, end: u64, out: &mut Vec<u8>) {

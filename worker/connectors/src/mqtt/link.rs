@@ -24,8 +24,8 @@ use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
 /// Timeout for TCP, TLS and the broker's response together.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Largest number of bytes per read.
-pub const READ_BYTES: usize = 128 << 10;
+/// Size of the read buffer, unless a packet is longer. A few hundred messages share the cost of a read.
+pub const READ_BYTES: usize = 32 << 10;
 
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
@@ -41,6 +41,8 @@ pub struct Link {
     /// TLS may still hold written bytes.
     unflushed: bool,
     pub ack: ConnAck,
+    /// An upper bound for the time to the broker and back.
+    pub round_trip: Duration,
     keep_alive: Duration,
     heard: Instant,
     pings: Interval,
@@ -49,6 +51,26 @@ pub struct Link {
 impl Link {
     pub fn unsent(&self) -> &[u8] {
         &self.out[self.sent..]
+    }
+
+    /// Whether all packets have left.
+    pub fn is_sent(&self) -> bool {
+        self.unsent().is_empty() && !self.unflushed
+    }
+
+    /// Reads without waiting. False: there are no bytes now; the end of the connection is left to [`Self::exchange`].
+    pub async fn read_ready(&mut self) -> std::result::Result<bool, String> {
+        let bytes = tokio::select! {
+            biased;
+            read = tokio::task::unconstrained(read_some(&mut self.reading, &mut self.input)) => {
+                read.map_err(|error| error.to_string())?
+            }
+            () = std::future::ready(()) => 0,
+        };
+        if bytes > 0 {
+            self.heard = Instant::now();
+        }
+        Ok(bytes > 0)
     }
 
     /// Reads, writes or adds a ping, whichever is possible first. It may be cancelled. Err: why the connection is lost.
@@ -118,7 +140,8 @@ pub async fn at(instant: Option<Instant>) {
 /// Reads the available bytes.
 pub async fn read_some(reading: &mut (impl AsyncReadExt + Unpin), input: &mut BytesMut) -> io::Result<usize> {
     if input.capacity() - input.len() < READ_BYTES / 4 {
-        input.reserve(READ_BYTES);
+        // Less than the whole buffer, so that the rest of a packet is moved to its front and nothing is allocated.
+        input.reserve(READ_BYTES / 2);
     }
     reading.read_buf(input).await
 }
@@ -231,7 +254,9 @@ impl Dialler {
             self.reveal(&self.connection.username).map_err(missing)?,
             self.reveal(&self.connection.password).map_err(missing)?,
         );
+        let dialled = Instant::now();
         let socket = TcpStream::connect((host, port)).await.map_err(passing)?;
+        let handshake = dialled.elapsed();
         socket.set_nodelay(true).map_err(passing)?;
         let mut stream: Box<dyn Stream> = match config {
             Some(config) => encrypt(config, host, socket).await?,
@@ -248,6 +273,7 @@ impl Dialler {
             username: username.as_ref().map(Revealed::expose),
             password: password.as_ref().map(Revealed::expose),
         };
+        let greeted = Instant::now();
         stream.write_all(&hello.write()).await.map_err(passing)?;
         stream.flush().await.map_err(passing)?;
         let mut input = BytesMut::with_capacity(READ_BYTES);
@@ -289,7 +315,20 @@ impl Dialler {
         let heard = Instant::now();
         let mut pings = interval_at(heard + keep_alive / 2, keep_alive / 2);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Ok(Link { reading, writing, input, out: Vec::new(), sent: 0, unflushed: false, ack, keep_alive, heard, pings })
+        let round_trip = handshake.min(heard - greeted);
+        Ok(Link {
+            reading,
+            writing,
+            input,
+            out: Vec::new(),
+            sent: 0,
+            unflushed: false,
+            ack,
+            round_trip,
+            keep_alive,
+            heard,
+            pings,
+        })
     }
 }
 

@@ -10,6 +10,7 @@
 
 mod covered;
 mod dedup;
+mod gather;
 mod identity;
 mod inbox;
 mod ingest;

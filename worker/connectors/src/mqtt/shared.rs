@@ -8,7 +8,8 @@ use crate::error::Error;
 use crate::sync::lock;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::thread::Thread;
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -37,6 +38,8 @@ pub struct Shared {
     room: Condvar,
     /// Wakes the connection's thread.
     pub wake: Notify,
+    /// The connection's thread, which is parked while messages gather.
+    pub connection: OnceLock<Thread>,
     /// The task has read all records below this number.
     read: AtomicU64,
     /// Records below this number can be deleted.
@@ -103,6 +106,13 @@ impl Shared {
         }
     }
 
+    /// Ends the connection's pause for a moment: the writer has sent a report.
+    pub fn reported(&self) {
+        if let Some(connection) = self.connection.get() {
+            connection.unpark();
+        }
+    }
+
     pub fn ring_is_full(&self) -> bool {
         lock(&self.state).ring_bytes >= RING_BYTES
     }
@@ -117,6 +127,8 @@ impl Shared {
                 None => Ok(Taken::Nothing),
             };
         }
+        // The connection waits for the task only when the ring is full.
+        let was_full = state.ring_bytes >= RING_BYTES;
         while let Some(front) = state.ring.front() {
             if front.first > next {
                 break;
@@ -125,7 +137,9 @@ impl Shared {
             state.ring_bytes -= taken.bytes.capacity();
             if taken.end > next {
                 drop(state);
-                self.wake.notify_one();
+                if was_full {
+                    self.wake.notify_one();
+                }
                 return Ok(Taken::Chunk(taken.bytes));
             }
         }

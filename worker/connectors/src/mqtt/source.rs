@@ -18,7 +18,7 @@ use super::pressure::Pressure;
 use super::slot::Slot;
 use crate::error::{Code, Context, Error, Result};
 use crate::format::{DecodeError, Decoder, Nulled};
-use crate::frame::{BATCH_BYTES, BATCH_ROWS};
+use crate::frame::BATCH_BYTES;
 use crate::journal::Head;
 use crate::metrics::OperatorMetrics;
 use crate::sync::lock;
@@ -37,6 +37,9 @@ use std::sync::{Arc, Mutex};
 
 /// Longest wait that `poll` returns.
 const WAIT_MS: u64 = 5;
+
+/// Rows of a batch at most. A task that has fallen behind for a moment needs no more memory than one that keeps up.
+const BATCH_ROWS: usize = 1_024;
 
 /// Records of at least this many completed checkpoints are kept; more if the job keeps more checkpoints.
 const RETAINED: usize = 2;

@@ -65,6 +65,7 @@ pub fn run<D: Disk>(
                             if reports.blocking_send(Report::Durable(end)).is_err() {
                                 return;
                             }
+                            shared.reported();
                             break;
                         }
                         Appended::Full => (ObstacleKind::Room, "its log is full ('ingest.log.max-size')".into()),
@@ -80,6 +81,7 @@ pub fn run<D: Disk>(
                             if reports.blocking_send(Report::Lost { next, outstanding }).is_err() {
                                 return;
                             }
+                            shared.reported();
                             break;
                         }
                     }

@@ -1,0 +1,160 @@
+//! How long a source's connection lets messages gather in its socket before it reads again. Pure.
+//!
+//! A round (wake-up, read, sync, acknowledgements) costs as much processor time as a few hundred messages. So the pause
+//! after a round grows while rounds follow each other closely. A message after a silence waits for nothing.
+//!
+//! A pause must not hold back the broker, which sends only so much without acknowledgements and does not say how much
+//! (Mosquitto 20 messages with MQTT 3.1.1, EMQX 32). The sign of that limit is a round that ends at the highest number of
+//! unacknowledged messages, or of bytes, that the connection has seen: it halves the pause.
+
+use std::time::Duration;
+
+const STEP: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(10);
+
+/// A wait for messages of this length is a silence.
+const SILENCE: Duration = Duration::from_millis(5);
+
+/// Time without pauses after even the shortest one has met the broker's limit.
+const RESPITE: Duration = Duration::from_millis(250);
+
+/// A round of this size is cheap enough, and fits into the smallest usual TCP window.
+const ENOUGH_BYTES: usize = 48 << 10;
+
+/// A broker with a longer round trip may be at its limit unnoticed, because part of its messages are on the wire. It gets
+/// pauses only when it has shown a limit of at least [`WIDE`] messages.
+const NEAR: Duration = Duration::from_millis(2);
+const WIDE: usize = 256;
+
+/// The messages that share one sync.
+#[derive(Clone, Copy, Debug)]
+pub struct Round {
+    /// Time since the connection was made.
+    pub at: Duration,
+    /// Time for which the connection was ready for the round, and had no message.
+    pub waited: Duration,
+    /// Number of unacknowledged messages.
+    pub owed: usize,
+    pub bytes: usize,
+}
+
+/// The state of one connection.
+#[derive(Debug, Default)]
+pub struct Gather {
+    is_far: bool,
+    pause: Duration,
+    most_owed: usize,
+    most_bytes: usize,
+    /// End of the [`RESPITE`].
+    resumes_at: Duration,
+}
+
+impl Gather {
+    pub fn new(round_trip: Duration) -> Gather {
+        Gather { is_far: round_trip > NEAR, ..Gather::default() }
+    }
+
+    /// The pause after the last round.
+    pub fn pause(&self) -> Duration {
+        self.pause
+    }
+
+    pub fn step(&mut self, round: Round) {
+        let Round { at, waited, owed, bytes } = round;
+        let is_as_long = owed > 0 && bytes <= self.most_bytes && bytes + bytes / owed > self.most_bytes;
+        let at_limit = owed > 0 && (owed == self.most_owed || is_as_long);
+        (self.most_owed, self.most_bytes) = (self.most_owed.max(owed), self.most_bytes.max(bytes));
+        let may_be_narrow = self.is_far && owed > 0 && self.most_owed < WIDE;
+        self.pause = if waited >= SILENCE || at < self.resumes_at || may_be_narrow || bytes >= 2 * ENOUGH_BYTES {
+            Duration::ZERO
+        } else if at_limit && self.pause >= 2 * STEP {
+            self.pause / 2
+        } else if at_limit {
+            if !self.pause.is_zero() {
+                self.resumes_at = at + RESPITE;
+            }
+            Duration::ZERO
+        } else if bytes >= ENOUGH_BYTES {
+            self.pause.saturating_sub(STEP)
+        } else {
+            (self.pause + STEP).min(PAUSE_MAX)
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SYNC_US: u64 = 400;
+    const RUN_US: u64 = 10_000_000;
+
+    /// What ten seconds with a broker come to.
+    #[derive(Debug, Default)]
+    struct Outcome {
+        rounds: u64,
+        received: u64,
+        /// Most messages that have waited at the broker.
+        queued: u64,
+        longest_pause: Duration,
+    }
+
+    /// A broker that gets `rate` messages a second, and has at most `window` under way. Wake-ups are a little late.
+    fn run(mut gather: Gather, rate: u64, window: u64) -> Outcome {
+        let (mut outcome, mut ready_us) = (Outcome::default(), 0);
+        while ready_us < RUN_US {
+            let now_us = ready_us.max(((outcome.received + 1) * 1_000_000).div_ceil(rate));
+            let waiting = now_us * rate / 1_000_000 - outcome.received;
+            let owed = waiting.min(window);
+            let (at, waited) = (Duration::from_micros(now_us), Duration::from_micros(now_us - ready_us));
+            gather.step(Round { at, waited, owed: owed as usize, bytes: owed as usize * 150 });
+            outcome.rounds += 1;
+            outcome.received += owed;
+            outcome.queued = outcome.queued.max(waiting - owed);
+            outcome.longest_pause = outcome.longest_pause.max(gather.pause());
+            let late_us = if outcome.rounds % 100 == 50 { 2_000 } else { outcome.rounds * 37 % 100 };
+            ready_us = now_us + SYNC_US.max(gather.pause().as_micros() as u64) + late_us;
+        }
+        outcome
+    }
+
+    #[test]
+    fn fast_messages_share_a_round() {
+        for rate in [2_000, 20_000] {
+            let outcome = run(Gather::default(), rate, 4_096);
+            assert!(outcome.rounds < 1_500 && outcome.longest_pause == PAUSE_MAX, "{rate}: {outcome:?}");
+        }
+    }
+
+    #[test]
+    fn messages_after_a_silence_wait_for_nothing() {
+        assert_eq!(run(Gather::default(), 100, 4_096).longest_pause, Duration::ZERO);
+    }
+
+    #[test]
+    fn pauses_leave_no_queue_at_a_broker_with_a_small_window() {
+        for (rate, window) in [(500, 1), (2_000, 20), (10_000, 20), (30_000, 20), (20_000, 32), (50_000, 100)] {
+            let outcome = run(Gather::default(), rate, window);
+            assert!(outcome.queued < 200, "{rate} a second, {window} under way: {outcome:?}");
+        }
+    }
+
+    #[test]
+    fn backlog_is_read_without_pauses() {
+        for window in [20, 4_096] {
+            let outcome = run(Gather::default(), 100_000_000, window);
+            let unpaused = RUN_US / (SYNC_US + 70) * window;
+            assert!(outcome.received > unpaused * 98 / 100, "{window}: {outcome:?}");
+        }
+    }
+
+    #[test]
+    fn far_broker_gets_no_pauses_until_it_has_shown_a_wide_window() {
+        let mut gather = Gather::new(Duration::from_millis(20));
+        let mut pause_after = |owed| {
+            gather.step(Round { at: Duration::ZERO, waited: Duration::ZERO, owed, bytes: owed * 100 });
+            gather.pause()
+        };
+        assert_eq!([20, 7, 300, 7].map(&mut pause_after), [Duration::ZERO, Duration::ZERO, STEP, 2 * STEP]);
+    }
+}

@@ -1,0 +1,65 @@
+//! The pauses of a source's connection, as long as [`Gather`] says.
+//!
+//! The thread is parked outside its runtime, in which every packet that arrives would wake it. The writer's report ends the
+//! parking, so acknowledgements do not wait for the end of a pause.
+
+use crate::mqtt::gather::{Gather, Round};
+use tokio::time::{Duration, Instant};
+
+pub struct Rest {
+    /// None: the connection never pauses.
+    gather: Option<Gather>,
+    connected: Instant,
+    /// The end of the last pause or sync.
+    ready: Instant,
+    until: Option<Instant>,
+}
+
+impl Rest {
+    pub fn new(round_trip: Duration, pauses: bool) -> Rest {
+        let now = Instant::now();
+        Rest { gather: pauses.then(|| Gather::new(round_trip)), connected: now, ready: now, until: None }
+    }
+
+    /// Whether the socket is not to be read now.
+    pub fn is_on(&self) -> bool {
+        self.until.is_some()
+    }
+
+    pub fn until(&self) -> Option<Instant> {
+        self.until
+    }
+
+    /// A chunk of `bytes` was handed over, with `owed` messages unacknowledged.
+    pub fn after_round(&mut self, owed: usize, bytes: usize) {
+        let Some(gather) = &mut self.gather else { return };
+        let now = Instant::now();
+        let waited = now - std::mem::replace(&mut self.ready, now);
+        gather.step(Round { at: now - self.connected, waited, owed, bytes });
+        self.after_read();
+    }
+
+    /// Messages were read. A sync that takes longer than a pause is followed by further pauses.
+    pub fn after_read(&mut self) {
+        let pause = self.gather.as_ref().map(Gather::pause).filter(|pause| !pause.is_zero());
+        self.until = pause.map(|pause| Instant::now() + pause);
+    }
+
+    pub fn after_sync(&mut self) {
+        self.ready = Instant::now();
+    }
+
+    /// Blocks until the pause is over or the thread is unparked. False: there is no pause.
+    pub fn park(&mut self) -> bool {
+        let Some(until) = self.until else { return false };
+        std::thread::park_timeout(until - Instant::now());
+        if Instant::now() >= until {
+            self.end();
+        }
+        true
+    }
+
+    pub fn end(&mut self) {
+        (self.until, self.ready) = (None, Instant::now());
+    }
+}
