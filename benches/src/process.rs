@@ -51,12 +51,38 @@ pub fn peak_rss_mb(pid: u32) -> Result<u64> {
 }
 
 fn memory_mb(pid: u32, field: &str) -> Result<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix(field)).with_context(|| format!("no {field}"))?;
-    Ok(line.trim().trim_end_matches(" kB").parse::<u64>()? / 1024)
+    Ok(number(&std::fs::read_to_string(format!("/proc/{pid}/status"))?, field)? / 1024)
 }
 
-/// Keeps this process on one core.
+/// The highest figures of a process in several samples.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Memory {
+    pub resident_bytes: u64,
+    /// The kernel's own peak, which includes the start.
+    pub peak_bytes: u64,
+    /// Heap, stacks and changed pages of the program.
+    pub anonymous_bytes: u64,
+    pub threads: u64,
+}
+
+impl Memory {
+    /// Err: the process has ended.
+    pub fn sample(&mut self, pid: u32) -> Result<()> {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+        self.resident_bytes = self.resident_bytes.max(number(&status, "VmRSS:")? * 1024);
+        self.peak_bytes = self.peak_bytes.max(number(&status, "VmHWM:")? * 1024);
+        self.anonymous_bytes = self.anonymous_bytes.max(number(&status, "RssAnon:")? * 1024);
+        self.threads = self.threads.max(number(&status, "Threads:")?);
+        Ok(())
+    }
+}
+
+fn number(status: &str, field: &str) -> Result<u64> {
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).with_context(|| format!("no {field}"))?;
+    Ok(line.trim().trim_end_matches(" kB").parse()?)
+}
+
+/// Keeps this thread, and those that it starts, on one core.
 pub fn pin(core: usize) {
     // SAFETY: a mask of our own for this process.
     unsafe {

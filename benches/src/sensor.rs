@@ -22,17 +22,50 @@ pub fn file(folder: &Path, rows: u64) -> std::io::Result<PathBuf> {
     for i in 0..rows {
         let device = rng.random_range(0..1000);
         let ts = BASE_MS + i as i64 + rng.random_range(0..2000);
-        // A sum of uniforms is near enough to a normal distribution of mean 50 and deviation 30.
-        let bell: i32 = (0..4).map(|_| rng.random_range(-260..=260)).sum();
-        let temperature = f64::from(500 + bell) / 10.0;
-        let vibration = f64::from(rng.random_range(0..100)) / 100.0;
-        let pressure = f64::from(rng.random_range(10..90)) / 10.0;
-        writeln!(
-            out,
-            r#"{{"device_id":"dev-{device}","ts":{ts},"temperature":{temperature:?},"vibration":{vibration:?},"pressure":{pressure:?}}}"#
-        )?;
+        writeln!(out, r#"{{"device_id":"dev-{device}","ts":{ts},{}}}"#, values(&mut rng))?;
     }
     out.into_inner()?.sync_all()?;
     std::fs::rename(partial, &path)?;
     Ok(path)
+}
+
+/// The measured fields of a row.
+fn values(rng: &mut SmallRng) -> String {
+    // A sum of uniforms is near enough to a normal distribution of mean 50 and deviation 30.
+    let bell: i32 = (0..4).map(|_| rng.random_range(-260..=260)).sum();
+    let temperature = f64::from(500 + bell) / 10.0;
+    let vibration = f64::from(rng.random_range(0..100)) / 100.0;
+    let pressure = f64::from(rng.random_range(10..90)) / 10.0;
+    format!(r#""temperature":{temperature:?},"vibration":{vibration:?},"pressure":{pressure:?}"#)
+}
+
+/// The same rows as MQTT messages of 100 devices, in the order of time. All but the time is formatted beforehand, so that
+/// the publisher is faster than any engine.
+pub struct Messages {
+    /// Topic, and the payload before and after the time.
+    parts: Vec<(String, String, String)>,
+    per_second: u64,
+    payload: Vec<u8>,
+}
+
+impl Messages {
+    /// `per_second`: messages in a second of event time.
+    pub fn new(per_second: u64) -> Messages {
+        let mut rng = SmallRng::seed_from_u64(42);
+        let part = |_| {
+            let device = rng.random_range(0..100);
+            let front = format!(r#"{{"device_id":"dev-{device}","ts":"#);
+            (format!("sensors/dev-{device}"), front, format!(",{}}}", values(&mut rng)))
+        };
+        Messages { parts: (0..10_007).map(part).collect(), per_second, payload: Vec::new() }
+    }
+
+    /// Appends the PUBLISH of message `number`.
+    pub fn write(&mut self, out: &mut Vec<u8>, number: u64, pkid: u16) {
+        let (topic, front, back) = &self.parts[number as usize % self.parts.len()];
+        let ts = BASE_MS + (number * 1_000 / self.per_second) as i64;
+        self.payload.clear();
+        write!(self.payload, "{front}{ts}{back}").expect("memory takes all bytes");
+        crate::mqtt::publish(out, topic, pkid, &self.payload);
+    }
 }

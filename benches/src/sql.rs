@@ -1,16 +1,38 @@
 //! The SQL of each workload.
 
-fn sensor_table(path: &str) -> String {
+/// The options of a table of JSON files.
+pub fn files(path: &str) -> String {
+    format!("'connector' = 'filesystem', 'path' = '{path}', 'format' = 'json'")
+}
+
+/// The options of a table of JSON messages at a broker on this machine.
+pub fn topic(port: u16, topic: &str) -> String {
+    format!("'connector' = 'mqtt', 'url' = 'mqtt://127.0.0.1:{port}', 'topic' = '{topic}', 'format' = 'json'")
+}
+
+/// Filter and 5 s windows for each device, between tables with these options. `third`: the aggregate beside COUNT and AVG.
+pub fn pump(source: &str, third: &str, sink: &str) -> String {
+    format!(
+        "{}
+         CREATE TABLE result (device_id STRING, window_start TIMESTAMP_LTZ(3), n BIGINT, mean DOUBLE, third DOUBLE) WITH ({sink});
+         INSERT INTO result SELECT device_id, window_start, COUNT(*), AVG(temperature), {third}(temperature)
+         FROM TABLE(TUMBLE(TABLE sensor, DESCRIPTOR(ts), INTERVAL '5' SECOND)) WHERE temperature >= 0 AND temperature <= 100
+         GROUP BY device_id, window_start, window_end;",
+        sensor_table(source)
+    )
+}
+
+fn sensor_table(options: &str) -> String {
     format!(
         "CREATE TABLE sensor (device_id STRING, ts TIMESTAMP_LTZ(3), temperature DOUBLE, vibration DOUBLE, pressure DOUBLE,
            WATERMARK FOR ts AS ts - INTERVAL '2' SECOND
-         ) WITH ('connector' = 'filesystem', 'path' = '{path}', 'format' = 'json');"
+         ) WITH ({options});"
     )
 }
 
 /// `select` from the sensor table over a file; `columns` are those of its result.
 pub fn over_sensor(path: &str, columns: &str, select: &str) -> String {
-    let source = sensor_table(path);
+    let source = sensor_table(&files(path));
     format!("{source}\nCREATE TABLE result ({columns}) WITH ('connector' = 'blackhole');\nINSERT INTO result {select};")
 }
 

@@ -7,13 +7,13 @@
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
+use ef_benches::mqtt::{self, Subscriber};
 use ef_benches::process::pin;
 use ef_benches::stage::{Stage, place};
 use ef_client::resources::usage;
 use ef_proto::ids::Epoch;
 use ef_worker::connector::{self, Place, Polled};
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -150,65 +150,9 @@ fn publish(args: &Args) -> Result<()> {
     pin(1);
     let listener = TcpListener::bind(("127.0.0.1", 0))?;
     println!("{}", listener.local_addr()?.port());
-    let (mut stream, _) = listener.accept()?;
-    stream.set_nodelay(true)?;
-    let connect = packet(&mut stream)?;
-    // Behind protocol name, version, flags, keep alive, length of properties: session expiry, then receive maximum.
-    let at = connect.windows(1).enumerate().skip(16).find(|(_, id)| id[0] == 33).map(|(at, _)| at).unwrap_or(0);
-    let window = u64::from(u16::from_be_bytes([connect[at + 1], connect[at + 2]]));
-    stream.write_all(&[0x20, 3, 0, 0, 0])?;
-    let subscribe = packet(&mut stream)?;
-    stream.write_all(&[0x90, 4, subscribe[0], subscribe[1], 0, 1])?;
-    let (mut sent, mut taken, mut pkid) = (0u64, 0u64, 0u16);
-    let mut out = Vec::with_capacity(1 << 20);
-    let mut input = vec![0; 256 << 10];
-    let mut held = 0;
-    while taken < args.messages {
-        out.clear();
-        while sent < args.messages && sent - taken < window && out.len() < 256 << 10 {
-            pkid = pkid.checked_add(1).unwrap_or(1);
-            message(&mut out, sent, pkid, args.payload);
-            sent += 1;
-        }
-        stream.write_all(&out)?;
-        let more = sent < args.messages && sent - taken < window;
-        if more {
-            continue;
-        }
-        let read = stream.read(&mut input[held..])?;
-        if read == 0 {
-            return Ok(());
-        }
-        held += read;
-        let mut at = 0;
-        while held - at >= 2 && held - at >= 2 + usize::from(input[at + 1]) {
-            if input[at] == 0xc0 {
-                stream.write_all(&[0xd0, 0])?;
-            }
-            taken += u64::from(input[at] == 0x40);
-            at += 2 + usize::from(input[at + 1]);
-        }
-        input.copy_within(at..held, 0);
-        held -= at;
-    }
-    // The last word is the client's.
-    while stream.read(&mut input)? > 0 {}
-    Ok(())
-}
-
-/// The body of the next packet.
-fn packet(stream: &mut TcpStream) -> Result<Vec<u8>> {
-    let mut head = [0; 2];
-    stream.read_exact(&mut head)?;
-    let mut length = usize::from(head[1] & 0x7f);
-    if head[1] & 0x80 != 0 {
-        let mut more = [0];
-        stream.read_exact(&mut more)?;
-        length |= usize::from(more[0]) << 7;
-    }
-    let mut body = vec![0; length];
-    stream.read_exact(&mut body)?;
-    Ok(body)
+    let mut subscriber = Subscriber::accept(&listener)?;
+    subscriber.send(args.messages, None, &mut |out, number, pkid| message(out, number, pkid, args.payload))?;
+    subscriber.wait_for_end()
 }
 
 fn message(out: &mut Vec<u8>, number: u64, pkid: u16, bytes: usize) {
@@ -223,20 +167,5 @@ fn message(out: &mut Vec<u8>, number: u64, pkid: u16, bytes: usize) {
         payload.push(' ');
     }
     payload.push('}');
-    let body = 2 + topic.len() + 2 + 1 + payload.len();
-    out.push(0x32);
-    let mut rest = body;
-    loop {
-        let more = if rest > 0x7f { 0x80 } else { 0 };
-        out.push((rest & 0x7f) as u8 | more);
-        rest >>= 7;
-        if rest == 0 {
-            break;
-        }
-    }
-    out.extend_from_slice(&(topic.len() as u16).to_be_bytes());
-    out.extend_from_slice(topic.as_bytes());
-    out.extend_from_slice(&pkid.to_be_bytes());
-    out.push(0);
-    out.extend_from_slice(payload.as_bytes());
+    mqtt::publish(out, &topic, pkid, payload.as_bytes());
 }
