@@ -10,7 +10,11 @@
 use std::time::Duration;
 
 const STEP: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(20);
+
+/// A broker has a wide window when it has had this many messages under way. Until then pauses are half as long: with a narrow
+/// one, a burst waits in the broker's short queue until they have shrunk.
+const WIDE: usize = 128;
 
 /// A wait for messages of this length is a silence.
 const SILENCE: Duration = Duration::from_millis(5);
@@ -22,9 +26,8 @@ const RESPITE: Duration = Duration::from_millis(250);
 const ENOUGH_BYTES: usize = 48 << 10;
 
 /// A broker with a longer round trip may be at its limit unnoticed, because part of its messages are on the wire. It gets
-/// pauses only when it has shown a limit of at least [`WIDE`] messages.
+/// pauses only when it has shown a wide window.
 const NEAR: Duration = Duration::from_millis(2);
-const WIDE: usize = 256;
 
 /// The messages that share one sync.
 #[derive(Clone, Copy, Debug)]
@@ -64,8 +67,9 @@ impl Gather {
         let is_as_long = owed > 0 && bytes <= self.most_bytes && bytes + bytes / owed > self.most_bytes;
         let at_limit = owed > 0 && (owed == self.most_owed || is_as_long);
         (self.most_owed, self.most_bytes) = (self.most_owed.max(owed), self.most_bytes.max(bytes));
-        let may_be_narrow = self.is_far && owed > 0 && self.most_owed < WIDE;
-        self.pause = if waited >= SILENCE || at < self.resumes_at || may_be_narrow || bytes >= 2 * ENOUGH_BYTES {
+        let may_be_narrow = owed > 0 && self.most_owed < WIDE;
+        let is_blind = self.is_far && may_be_narrow;
+        self.pause = if waited >= SILENCE || at < self.resumes_at || is_blind || bytes >= 2 * ENOUGH_BYTES {
             Duration::ZERO
         } else if at_limit && self.pause >= 2 * STEP {
             self.pause / 2
@@ -77,7 +81,7 @@ impl Gather {
         } else if bytes >= ENOUGH_BYTES {
             self.pause.saturating_sub(STEP)
         } else {
-            (self.pause + STEP).min(PAUSE_MAX)
+            (self.pause + STEP).min(if may_be_narrow { PAUSE_MAX / 2 } else { PAUSE_MAX })
         };
     }
 }
@@ -120,9 +124,9 @@ mod tests {
 
     #[test]
     fn fast_messages_share_a_round() {
-        for rate in [2_000, 20_000] {
+        for (rate, rounds_max, pause) in [(2_000, 1_500, PAUSE_MAX / 2), (15_000, 700, PAUSE_MAX)] {
             let outcome = run(Gather::default(), rate, 4_096);
-            assert!(outcome.rounds < 1_500 && outcome.longest_pause == PAUSE_MAX, "{rate}: {outcome:?}");
+            assert!(outcome.rounds < rounds_max && outcome.longest_pause == pause, "{rate}: {outcome:?}");
         }
     }
 
