@@ -13,8 +13,11 @@ use std::thread::Thread;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Memory for the newest chunks: those of a few syncs, for a task that keeps up.
-pub const RING_BYTES: usize = 1 << 20;
+/// Memory for chunks that are nowhere else.
+const RING_BYTES: usize = 1 << 20;
+
+/// Memory for the newest chunks of a log: two full ones. A task that is further behind reads from the page cache.
+const COPIES_BYTES: usize = 320 << 10;
 
 #[derive(Debug)]
 pub struct Held {
@@ -100,7 +103,7 @@ impl Shared {
         state.durable = chunk.end;
         state.ring_bytes += chunk.bytes.capacity();
         state.ring.push_back(chunk);
-        while drops && state.ring_bytes > RING_BYTES {
+        while drops && state.ring_bytes > COPIES_BYTES {
             let Some(gone) = state.ring.pop_front() else { break };
             state.ring_bytes -= gone.bytes.capacity();
         }
