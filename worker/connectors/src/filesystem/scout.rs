@@ -26,7 +26,7 @@ const STEP_BYTES: u64 = (512 << 10) / SCALE;
 /// Files up to this size fit into their first batch, which is read before the watermark moves.
 const SMALL_BYTES: u64 = 64 << 10;
 
-const SCAN_BUFFER_BYTES: usize = 256 << 10;
+const SCAN_BUFFER_BYTES: usize = 64 << 10;
 
 /// Smallest size of a part of a file. Parts are larger if there would be too many.
 const PART_BYTES: u64 = (1 << 20) / SCALE;

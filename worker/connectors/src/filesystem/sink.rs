@@ -25,7 +25,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Encoded bytes are written to the file in pieces of about this size.
-const WRITE_BYTES: usize = 128 << 10;
+const WRITE_BYTES: usize = 64 << 10;
 
 pub struct FileSink {
     /// The path in the SQL text.
@@ -145,7 +145,7 @@ impl FileSink {
             rolling_bytes: options.rolling_bytes,
             rolling_interval_ms: options.rolling_interval_ms,
             commit_early,
-            buffer: Vec::with_capacity(WRITE_BYTES * 2),
+            buffer: Vec::new(),
             current: None,
             closed: Vec::new(),
             pending: restored.into_iter().filter(|file| mine(file.subtask().unwrap_or(0))).collect(),

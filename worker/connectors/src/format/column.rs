@@ -93,12 +93,17 @@ impl Var {
     }
 
     fn take(&mut self) -> (OffsetBuffer<i32>, Buffer) {
-        let (rows, bytes) = (self.offsets.capacity(), self.bytes.capacity());
+        let (rows, bytes) = (next_capacity(&self.offsets), next_capacity(&self.bytes));
         let offsets = std::mem::replace(&mut self.offsets, Vec::with_capacity(rows));
         self.offsets.push(0);
         let bytes = std::mem::replace(&mut self.bytes, Vec::with_capacity(bytes.min(4 << 20)));
         (OffsetBuffer::new(ScalarBuffer::from(offsets)), Buffer::from_vec(bytes))
     }
+}
+
+/// The capacity for the batch after this one. It shrinks again after a burst.
+fn next_capacity<T>(full: &Vec<T>) -> usize {
+    full.capacity().min(2 * full.len())
 }
 
 /// The values of a column, by physical type.
@@ -311,7 +316,7 @@ impl Column {
         self.len = len;
     }
 
-    /// The array of all appended values. The column is then empty, and keeps its capacity.
+    /// The array of all appended values. The column is then empty, with room for a similar batch.
     pub fn finish(&mut self) -> Result<ArrayRef> {
         let len = std::mem::take(&mut self.len);
         let nulls = match self.validity.len {
@@ -404,7 +409,7 @@ fn take_offsets(offsets: &mut Vec<i32>) -> OffsetBuffer<i32> {
 }
 
 fn take<T: ArrowPrimitiveType>(values: &mut Vec<T::Native>, nulls: Option<NullBuffer>) -> PrimitiveArray<T> {
-    let room = values.capacity();
+    let room = next_capacity(values);
     let full = std::mem::replace(values, Vec::with_capacity(room));
     PrimitiveArray::new(ScalarBuffer::from(full), nulls)
 }

@@ -14,10 +14,8 @@ use std::sync::Arc;
 const PLAIN_MAX: usize = 128;
 const PACKED_MAX: usize = 512;
 
-/// Size of a read. It is smaller if many lanes have buffers.
-const BUFFER_BYTES: usize = 256 << 10;
-const SMALL_BUFFER_BYTES: usize = 64 << 10;
-const MANY_LANES: usize = 32;
+/// Size of a read. Larger ones are no faster.
+const BUFFER_BYTES: usize = 64 << 10;
 
 impl FilesystemSource {
     /// Opens a lane with the lowest free number, so that arrays indexed by lane stay as short as the number of open
@@ -90,9 +88,7 @@ impl FilesystemSource {
             }
             input.handle = Some(Arc::new(handle));
         }
-        let lanes = self.inputs.iter().filter(|input| input.lane.is_some()).count();
-        let usual = if lanes > MANY_LANES { SMALL_BUFFER_BYTES } else { BUFFER_BYTES };
-        let buffer = self.scouting.unwrap_or(usual);
+        let buffer = self.scouting.unwrap_or(BUFFER_BYTES);
         let samples = self.takes_samples();
         let input = &mut self.inputs[index];
         if let (Some(lane), Some(handle), Some(chunk)) = (&mut input.lane, &input.handle, input.chunks.front_mut()) {
