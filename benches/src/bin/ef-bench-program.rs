@@ -5,7 +5,8 @@
 //! - `live`: 20,000 messages a second through Mosquitto, results back to it. eKuiper gets the same.
 //! - `busy`: 100,000 messages a second, results to files. The broker is a thread of this process: Mosquitto would take a core.
 //! - `backlog`: the same broker sends as fast as the job acknowledges, until the job has ended. The job has one core.
-//! - `file`: the sensor file of `ef-bench`, with 1000 devices, to files. The job has one core.
+//! - `file`: the sensor file of `ef-bench`, with 1000 devices; as there, the results go nowhere. The job has one core.
+//! - `files`: the same with the results, one for every five rows, written to files.
 //! - `start`: the median time from the start of the process to the first result of 1000 rows on standard output; no `--state-dir`.
 
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
@@ -18,7 +19,6 @@ use ef_benches::process::{Memory, cpu_seconds, pin};
 use ef_benches::sensor::{self, Messages};
 use ef_benches::{serve, sql};
 use ef_tests::process::Process;
-use ef_tests::wait;
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
@@ -50,7 +50,7 @@ struct Args {
     /// A directory with eKuiper's `kuiperd` and `etc`
     #[arg(long)]
     ekuiper: Option<PathBuf>,
-    #[arg(long, value_delimiter = ',', default_value = "live,busy,backlog,file,start")]
+    #[arg(long, value_delimiter = ',', default_value = "live,busy,backlog,file,files,start")]
     measure: Vec<Measure>,
     /// Length of `live` and `busy`; the default includes a checkpoint
     #[arg(long, default_value_t = 12)]
@@ -78,6 +78,7 @@ enum Measure {
     Busy,
     Backlog,
     File,
+    Files,
     Start,
 }
 
@@ -100,7 +101,8 @@ fn main() -> Result<()> {
                 Measure::Live => bench.live(),
                 Measure::Busy => bench.busy(),
                 Measure::Backlog => bench.backlog(),
-                Measure::File => bench.file(),
+                Measure::File => bench.file("file: rows", "'connector' = 'blackhole'"),
+                Measure::Files => bench.file("files: rows", &bench.output()),
                 Measure::Start => bench.start(),
             }?);
         }
@@ -162,19 +164,19 @@ impl Bench<'_> {
         speed_figures("backlog: messages", &summary, started.elapsed(), &memory)
     }
 
-    fn file(&self) -> Result<Figures> {
+    fn file(&self, what: &str, sink: &str) -> Result<Figures> {
         let data = self.args.data.clone().unwrap_or_else(|| std::env::temp_dir().join("ef-bench"));
         let input = std::path::absolute(sensor::file(&data, FILE_ROWS)?)?;
         // The file is to be in the page cache.
         std::io::copy(&mut std::fs::File::open(&input)?, &mut std::io::sink())?;
-        let program = self.prepare(&sql::pump(&sql::files(&input.to_string_lossy()), "STDDEV_POP", &self.output()))?;
+        let program = self.prepare(&sql::pump(&sql::files(&input.to_string_lossy()), "STDDEV_POP", sink))?;
         let (started, mut memory) = (Instant::now(), Memory::default());
         let mut job = self.spawn(&program, true)?;
         while memory.sample(job.pid()).is_ok() {
             std::thread::sleep(SAMPLE / 4);
         }
         let elapsed = started.elapsed();
-        speed_figures("file: rows", &self.summary(&mut job)?, elapsed, &memory)
+        speed_figures(what, &self.summary(&mut job)?, elapsed, &memory)
     }
 
     fn start(&self) -> Result<Figures> {
@@ -252,7 +254,12 @@ impl Bench<'_> {
 
     /// Waits for the end of a job that must not fail.
     fn summary(&self, job: &mut Process) -> Result<Value> {
-        let status = wait::found(PATIENCE, || job.ended());
+        // Shorter than the pauses of `wait`, because the end of a backlog is timed.
+        let (started, mut status) = (Instant::now(), job.ended());
+        while status.is_none() && started.elapsed() < PATIENCE {
+            std::thread::sleep(SAMPLE / 10);
+            status = job.ended();
+        }
         let is_good = matches!(status.and_then(|status| status.code()), Some(0 | 130));
         ensure!(is_good, "the job has not ended well: {status:?}\n{}", job.tail(10));
         Ok(serde_json::from_slice(&std::fs::read(self.home.join("summary.json"))?)?)
