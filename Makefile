@@ -10,37 +10,46 @@ SMALL := --package ef-client --bin efctl --no-default-features --features small
 # Unit tests compile in a third of the time without optimisation; dependencies stay as they are.
 PLAIN := EDGEFLOW_UNOPTIMISED=1 CARGO_PROFILE_RELEASE_OPT_LEVEL=0 $(CARGO) test --config profile.release.package.ef-coordinator.opt-level=0
 
-.PHONY: demo small build test package lint deny bench chaos soak sim
+.PHONY: demo small build programs runtime test package lint deny bench chaos soak sim
 
 ## the demo job: simulated pumps, windows, a model, alerts; builds the small efctl unless the full one is there
 demo:
-	@if [ -x "$(RELEASE)/ef-worker" ]; then $(MAKE) --no-print-directory build; else $(MAKE) --no-print-directory small; fi
+	@if [ -x "$(RELEASE)/ef-worker" ]; then $(MAKE) --no-print-directory programs; else \
+		if [ ! -x "$(RELEASE)/efctl" ]; then \
+			echo "Building efctl for a first job: about 300 crates, 15 to 20 minutes on two cores the first time."; \
+			echo "Kafka, Redis, RocksDB, object stores and neural networks come with 'make build'."; fi; \
+		$(CARGO) build $(PROFILE) $(SMALL); fi
 	"$(RELEASE)/efctl" demo
 
-## efctl with files, MQTT, HTTP, tree models and state in memory
-small:
-	@if [ ! -x "$(RELEASE)/efctl" ]; then \
-		echo "Building efctl for a first job: about 300 crates, 15 to 20 minutes on two cores the first time."; \
-		echo "Kafka, Redis, RocksDB, object stores and neural networks come with 'make build'."; fi
-	$(CARGO) build $(PROFILE) $(SMALL)
+## efctl with files, MQTT, HTTP, tree models and state in memory, built for size; and the runtimes
+small: runtime
+	sh deploy/dist.sh small
 
-## all programs with all they can do
-build:
+## all programs with all they can do, and the runtimes
+build: programs runtime
+
+programs:
 	@sh deploy/setup.sh build
 	@if [ ! -x "$(RELEASE)/ef-worker" ]; then \
 		echo "Building everything: about 550 crates and RocksDB in C++, 20 to 40 minutes on two cores the first time."; fi
 	$(CARGO) build $(PROFILE) $(PROGRAMS) --bins
 
+## the small runtimes of `efctl build`; WITH=mqtt,tls builds one with these features, FOR=aarch64 or armv7 for that processor
+runtime:
+	for runtime in $(or $(WITH),core edge); do sh deploy/runtime.sh $$runtime $(FOR) || exit; done
+
 ## all tests
 test:
 	@sh deploy/setup.sh test
-	@$(MAKE) --no-print-directory build
+	@$(MAKE) --no-print-directory programs
 	$(CARGO) build $(PROFILE) $(PROGRAMS) --examples
 	$(CARGO) test $(PROFILE) $(PROGRAMS) --test '*'
 	$(PLAIN) $(PROFILE) $(PROGRAMS) --lib --bins
 
-## efctl, ef-coordinator and ef-worker as a tarball and a Debian package, in target/package
-package: build
+## efctl under its three names, built for size, and the runtimes, as a tarball and a Debian package in target/package
+package: runtime
+	@sh deploy/setup.sh build
+	sh deploy/dist.sh full
 	sh deploy/package.sh "$(RELEASE)"
 
 ## format and lints
@@ -61,12 +70,12 @@ bench:
 	$(CARGO) bench --workspace --bench '*'
 
 ## two hundred faults each by a seed (EDGEFLOW_SEED) against a cluster and against a fleet of sites, all real processes
-chaos: build
+chaos: programs
 	EDGEFLOW_CHAOS_FAULTS=200 $(CARGO) test $(PROFILE) --workspace --test promises -- whatever_fails_every_row_counts_once --nocapture
 
 ## three factories below a cloud for an hour, all real processes, with a fault every minute: memory, open files and disk stay flat
 SECONDS ?= 3600
-soak: build
+soak: programs
 	EDGEFLOW_SOAK=$(SECONDS) $(CARGO) test $(PROFILE) --workspace --test promises -- factories_with_a_fault_every_minute --nocapture
 
 ## simulated clusters and years of a fleet, other ones every time; EDGEFLOW_SEED or EDGEFLOW_YEAR runs one of them again

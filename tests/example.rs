@@ -93,7 +93,7 @@ fn fleet_ends_with_equal_results_and_leaves_nothing() {
     let done = command.env("EFCTL", ef_tests::efctl()).env("TMPDIR", temporary.path()).output().expect("sh starts");
     let (stdout, stderr) = (String::from_utf8_lossy(&done.stdout), String::from_utf8_lossy(&done.stderr));
     assert!(done.status.success(), "{stdout}\n{stderr}");
-    for part in ["AWAY", "waits for the cloud: ", "\nequal: ", "of 9000 readings"] {
+    for part in ["AWAY", "waits for the cloud: ", "\nequal: ", "of 9000 readings", "readings that shake once"] {
         assert!(stdout.contains(part), "`{part}` is not in\n{stdout}\n{stderr}");
     }
     // The cloud does not take a site that is away for one where nothing waits.

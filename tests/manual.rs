@@ -39,6 +39,7 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("docs/install.md", "sh deploy/examples", "Kafka, Mosquitto and Redis; the example has a test of its own"),
     ("docs/postgres.md", "dir=", "PostgreSQL; the script has a test of its own"),
     ("docs/postgres.md", "sh deploy/examples", "PostgreSQL; the script has a test of its own"),
+    ("docs/programs.md", "efctl build motors.sql", "three machines; devices have a test of their own"),
     ("docs/run.md", "sudo", "systemd"),
     ("docs/security.md", "", "a network with several machines"),
     ("docs/troubleshooting.md", "efctl get", "a job"),

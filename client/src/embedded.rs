@@ -52,6 +52,8 @@ use start::Start;
 
 /// How often the worker asks whether the leader leads before it dials all the same.
 const TRIES: usize = 500;
+/// How many of these follow each other at once.
+const TURNS: usize = 8;
 
 /// How often a view of the running job is shown.
 const VIEW: Duration = Duration::from_millis(500);
@@ -336,11 +338,15 @@ pub fn here(handle: leader::Handle) -> Coordinator {
     let (connections, mut sessions) = mpsc::channel::<Connection>(1);
     tokio::spawn(async move {
         // A leader that has just started takes nobody yet.
-        for _ in 0..TRIES {
+        for attempt in 0..TRIES {
             if handle.call(leader::Request::Cluster).await.is_ok() {
                 break;
             }
-            tokio::time::sleep(Duration::from_millis(2)).await;
+            // A leader whose log is in memory needs only a few turns.
+            match attempt < TURNS {
+                true => tokio::task::yield_now().await,
+                false => tokio::time::sleep(Duration::from_millis(2)).await,
+            }
         }
         for number in 0.. {
             let Some(Connection { reports, orders }) = sessions.recv().await else { return };

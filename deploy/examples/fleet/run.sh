@@ -1,6 +1,7 @@
 #!/bin/sh
 # A cloud and three gateways on this machine, each a process of its own, and one SQL text over all of them. One gateway loses its
-# link for a while: its alerts go on, its readings wait, and in the end the cloud has counted each of them once.
+# link for a while: its alerts go on, its readings wait, and in the end the cloud has counted each of them once. Three devices
+# below one gateway, each a small program, send the readings of their motors through it.
 #
 #   sh deploy/examples/fleet/run.sh
 #
@@ -167,6 +168,25 @@ link "$port" "$cloud"
 connected() { ! away; }
 wait_for "line-2 to be connected" connected
 sites
+
+say "three devices below line-1, each the same program: efctl build motors.sql"
+"$efctl" build "$here/motors.sql" -o "$work/motors" --tier device 2>&1
+for number in 1 2 3; do
+	mkdir "$work/motor-$number"
+	(cd "$work/motor-$number" && exec "$work/motors" --state-dir data -D seed="$number" --site "plant-a/line-1/motor-$number" \
+		--parent "http://$(cat "$work/line-1/address")" >out 2>log) &
+	pids="$pids $!"
+	# What it is to send, by the same text in one process.
+	(cd "$work/motor-$number" && sed "s/'200'/'100000'/" "$here/motors.sql" | "$efctl" run - --quiet -D seed="$number")
+done
+devices() { [ "$(at line-1 get sites | grep -c CONNECTED)" = 3 ] && at cloud get sites -o json | grep -q '"device"'; }
+wait_for "the devices' connections" devices
+at cloud submit "$here/motors.sql" -D seed=0
+cut -d , -f 2- "$work"/motor-?/shaking/* | sort >"$work/expected-motors"
+shaking() { cut -d , -f 2- "$work"/cloud/shaking/* | sort | cmp -s - "$work/expected-motors"; }
+wait_for "the readings of the motors" shaking
+at line-1 get sites
+echo "the cloud has each of the $(wc -l <"$work/expected-motors") readings that shake once"
 
 say "the pumps stop after $seconds seconds"
 for pid in $sources; do wait "$pid"; done

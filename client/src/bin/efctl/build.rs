@@ -95,6 +95,9 @@ pub fn run(args: Args) -> Result<(), Exit> {
     write(&output, &program).map_err(|error| Exit::Failed(format!("cannot write {}: {error}", output.display())))?;
     let size = summary::bytes(program.len() as u64);
     tell(format_args!("{}: {size} for {processor}, with the runtime {}", output.display(), runtime.display()));
+    if args.runtime.is_none() && runtime.ends_with(runtimes::NAME) {
+        tell("this runtime has all features, and is not built for size; `make runtime` builds small ones");
+    }
     Ok(())
 }
 

@@ -5,7 +5,8 @@ use super::needs::Needs;
 use ef_client::program::runtime::Runtime;
 use std::path::{Path, PathBuf};
 
-const NAME: &str = "ef-runtime";
+/// The file that cargo makes with all other programs. The names of the small ones begin with it.
+pub const NAME: &str = "ef-runtime";
 
 struct Found {
     path: PathBuf,
