@@ -7,7 +7,8 @@
 //! - `backlog`: the same broker sends as fast as the job acknowledges, until the job has ended. The job has one core.
 //! - `file`: the sensor file of `ef-bench`, with 1000 devices; as there, the results go nowhere. The job has one core.
 //! - `files`: the same with the results, one for every five rows, written to files.
-//! - `start`: the median time from the start of the process to the first result of 1000 rows on standard output; no `--state-dir`.
+//! - `start`: the median time from the start of the process to the first result of 1000 rows on standard output,
+//!   without `--state-dir`.
 
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
