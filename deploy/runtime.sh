@@ -36,16 +36,21 @@ for strategy in GREEDY LAZY LAZY2 BTLAZY2 BTOPT BTULTRA; do c="$c -DZSTD_EXCLUDE
 out="${CARGO_TARGET_DIR:-target}"
 mkdir -p "$out/release"
 out=$(cd "$out" && pwd)
-# The standard library brings tables for unwinding all the same. C++ needs them for its exceptions.
-link=""
-case ",$features," in
-	*,rocksdb,* | *,wasm,*) ;;
-	*)
-		echo 'SECTIONS { /DISCARD/ : { *(.eh_frame) *(.gcc_except_table .gcc_except_table.*) } } INSERT AFTER .text;' >"$out/runtime.ld"
-		link="-Clink-arg=-Wl,--no-eh-frame-hdr,-T,$out/runtime.ld"
-		;;
-esac
+{
+	# Functions that ordinary jobs call lie side by side: see benches/hot-functions.sh.
+	echo "SECTIONS { .hot : {"
+	sed 's/17h$/17h*/; s/.*/*(.text.& .text.unlikely.&)/' deploy/hot-functions.txt
+	echo "} } INSERT BEFORE .text;"
+	# The standard library brings tables for unwinding all the same. C++ needs them for its exceptions.
+	case ",$features," in
+		*,rocksdb,* | *,wasm,*) ;;
+		*) echo "SECTIONS { /DISCARD/ : { *(.eh_frame .gcc_except_table .gcc_except_table.*) } } INSERT AFTER .text;" ;;
+	esac
+} >"$out/runtime.ld"
+# cargo links again when the name changes.
+script="$out/runtime-$(cksum <"$out/runtime.ld" | cut -d ' ' -f 1).ld"
+mv "$out/runtime.ld" "$script"
 RUSTFLAGS="$flags" TARGET_CFLAGS="$c" HOST_CFLAGS="$c" "${CARGO:-cargo}" rustc --locked --profile runtime --target "$target" \
-	--package ef-client --bin ef-runtime --no-default-features --features "lean,$features" -- ${link:+"$link"}
+	--package ef-client --bin ef-runtime --no-default-features --features "lean,$features" -- "-Clink-arg=-Wl,-T,$script"
 install -m 755 "$out/$target/runtime/ef-runtime" "$out/release/ef-runtime-$name-$processor"
 echo "$out/release/ef-runtime-$name-$processor"

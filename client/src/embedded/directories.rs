@@ -12,6 +12,8 @@ const WORK_PREFIX: &str = ".edgeflow-work-";
 /// Directories of one run; temporary ones go with the value.
 pub struct Directories {
     pub state: Location,
+    /// The state goes with the process.
+    pub is_temporary: bool,
     pub work: PathBuf,
     /// What connectors keep from one run to the next; beside the checkpoints, if these are in a directory.
     pub durable: Option<PathBuf>,
@@ -39,6 +41,7 @@ impl Directories {
                 let durable = Some(state.join(".edgeflow-durable"));
                 Ok(Directories {
                     state: Location::Directory(state),
+                    is_temporary: false,
                     work,
                     durable,
                     _temporary: holder,
@@ -49,8 +52,10 @@ impl Directories {
                 let holder = tempfile::Builder::new().prefix("edgeflow-").tempdir().map_err(temporary)?;
                 let work = holder.path().join("work");
                 std::fs::create_dir_all(&work).map_err(temporary)?;
-                let state = elsewhere.unwrap_or_else(|| Location::Directory(holder.path().join("state")));
-                Ok(Directories { state, work, durable: None, _temporary: holder, _lock: None })
+                let (own, is_temporary) = (holder.path().join("state"), elsewhere.is_none());
+                std::fs::create_dir(&own).map_err(temporary)?;
+                let state = elsewhere.unwrap_or(Location::Directory(own));
+                Ok(Directories { state, is_temporary, work, durable: None, _temporary: holder, _lock: None })
             }
         }
     }

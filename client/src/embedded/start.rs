@@ -10,7 +10,7 @@ use ef_proto::checkpoint::Manifest;
 use ef_proto::error::Error;
 use ef_proto::ids::{Epoch, Incarnation};
 use ef_proto::plan::Plan;
-use ef_store::{Options, Root};
+use ef_store::{Options, Patience, Root};
 use std::sync::Arc;
 
 pub struct Start {
@@ -33,7 +33,11 @@ impl Start {
         now_ms: i64,
     ) -> Result<Start, Error> {
         let options = Options::parse(&plan.config)?;
-        let state = Root::open_checked(&directories.state, &options, nonce).await?;
+        let mut state = match directories.is_temporary {
+            true => Root::open(&directories.state, &options, Patience::Full)?,
+            false => Root::open_checked(&directories.state, &options, nonce).await?,
+        };
+        state.is_temporary = directories.is_temporary;
         let id = directories::job_id(&state, &directories.state, &plan.name).await.map_err(Error::invalid)?;
         let manifests = Manifests::open(&state, id.clone())?;
         // Before anything is looked at: see `Manifests::put`.

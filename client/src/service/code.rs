@@ -5,7 +5,7 @@ use std::ffi::{c_int, c_void};
 use std::time::Duration;
 
 /// By then the start is over.
-const STARTED: Duration = Duration::from_secs(2);
+const STARTED: Duration = Duration::from_secs(1);
 
 /// Gives back the pages of code and constants that the start has read. Those that the process still needs come back from the
 /// file cache.

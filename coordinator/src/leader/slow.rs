@@ -308,7 +308,7 @@ pub async fn replace(
     stores: Arc<Stores>,
     place: Place,
     job: Job,
-    request: SubmitRequest,
+    mut request: SubmitRequest,
     manifest: Option<Arc<Manifest>>,
     mut division: Option<Division>,
 ) -> Result<Event> {
@@ -321,7 +321,7 @@ pub async fn replace(
     let waiting = match &mut division {
         Some(Division { cut, .. }) if cut.is_top() && job.part.is_some() => places::go_on(&before, &text, cut).await?,
         Some(Division { cut, planner: Planner::Above(_), .. }) => {
-            places::keep_streams(&before, &text, (job.part.as_ref(), request.part.as_ref()), cut).await?
+            places::keep_streams(&before, &text, (job.part.as_ref(), request.part.as_mut()), cut).await?
         }
         _ => Bridges::new(),
     };

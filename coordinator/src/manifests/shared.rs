@@ -17,7 +17,9 @@ impl Manifests {
         let root = job_root(state, &job)?;
         if let Some(local) = &root.local {
             let failed = |e| unavailable(format!("cannot use the state directory `{}`", local.display()), e);
-            ef_store::create_directory(local).map_err(failed)?;
+            let created =
+                if root.is_temporary { std::fs::create_dir_all(local) } else { ef_store::create_directory(local) };
+            created.map_err(failed)?;
         }
         Ok(Manifests { job, root, claim: None })
     }

@@ -76,6 +76,8 @@ pub struct Root {
     pub local: Option<PathBuf>,
     /// A directory is a thing of its own here, and stays when its last object has gone.
     pub keeps_directories: bool,
+    /// The directory goes with this process, so what is created in it is not synced.
+    pub is_temporary: bool,
     /// How long a put waits for another one of the same object.
     retry_timeout: Duration,
     trouble: Trouble,
@@ -119,7 +121,15 @@ impl fmt::Debug for Root {
 impl Root {
     pub fn new(store: Arc<dyn ObjectStore>, prefix: ObjectPath) -> Root {
         let retry_timeout = Options::default().retry_timeout;
-        Root { store, prefix, local: None, keeps_directories: false, retry_timeout, trouble: Trouble::default() }
+        Root {
+            store,
+            prefix,
+            local: None,
+            keeps_directories: false,
+            is_temporary: false,
+            retry_timeout,
+            trouble: Trouble::default(),
+        }
     }
 
     /// The same place in the file system.
@@ -229,7 +239,11 @@ impl Root {
     pub async fn create(&self, path: &str, bytes: Bytes) -> Result<Created> {
         if let Some(top) = self.top().map(Path::to_owned) {
             let target = top.join(self.object(path).as_ref());
-            let created = blocking(move || publish::create(&Machine, &target, &top, &bytes)).await;
+            let created = match self.is_temporary {
+                true => std::fs::create_dir_all(target.parent().unwrap_or(&top))
+                    .and_then(|()| publish::create(&publish::Temporary, &target, &top, &bytes)),
+                false => blocking(move || publish::create(&Machine, &target, &top, &bytes)).await,
+            };
             let failed = |e| Error::new(Code::Unavailable, format!("cannot write `{}`: {e}", self.show(path)));
             return created.map_err(failed);
         }

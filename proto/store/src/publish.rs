@@ -37,6 +37,23 @@ impl Disk for Machine {
     }
 }
 
+/// A temporary directory, which nobody reads after a power loss.
+pub struct Temporary;
+
+impl Disk for Temporary {
+    fn sync(&self, _: &File, _: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        Machine.link(from, to)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        Machine.rename(from, to)
+    }
+}
+
 /// Creates `target` with this content, unless it has another one already. `top`: the highest directory that may be new.
 pub fn create(disk: &impl Disk, target: &Path, top: &Path, content: &[u8]) -> io::Result<Created> {
     let mut part = Part::create(target)?;

@@ -4,7 +4,7 @@
 use super::{Result, Source};
 use crate::leader::planning::Planner;
 use crate::meta::{Job, Part, Site, everywhere};
-use crate::planner::bridges::{self, Bridges};
+use crate::planner::bridges::{self, Bridge, Bridges};
 use crate::planner::{self, Cut, PlanOptions, Planned, VERSION};
 use ef_proto::checkpoint::Contents;
 use ef_proto::connector::{SITE, SinkConnector, crossing, sent_as};
@@ -12,7 +12,7 @@ use ef_proto::error::{Code, Error};
 use ef_proto::ids::{JobId, OperatorId};
 use ef_proto::place::{Constraint, Tier};
 use ef_proto::plan::{self, Heir, Operator, OperatorKind, Plan};
-use ef_proto::schema::Field;
+use ef_proto::schema::{Field, Schema};
 use ef_proto::wire::generated::control::{self, SiteJob, StateMapping};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -248,31 +248,36 @@ pub async fn go_on(old: &Source, new: &Source, cut: &mut Cut) -> Result<Bridges>
     Ok(old)
 }
 
-/// As [`go_on`] at a device, whose program may bring a text that the coordinators above do not have. They read the streams of
-/// their own text, so the new one must send these. The parts: the one that runs, and the one that the parent wants.
+/// As [`go_on`] at a device, whose program may bring a text that the coordinators above do not have. They read its rows as they
+/// read those of an older text, so it must send the same streams, with a value for each column. `runs`: the part of the old text.
+/// `wanted`: that of the parent; its fingerprint is taken out for such a text.
 pub async fn keep_streams(
     old: &Source,
     new: &Source,
-    (runs, wanted): (Option<&Part>, Option<&control::Part>),
+    (runs, wanted): (Option<&Part>, Option<&mut control::Part>),
     cut: &mut Cut,
 ) -> Result<Bridges> {
     let (Some(runs), Some(wanted)) = (runs, wanted) else { return Ok(Bridges::new()) };
-    let fits = async |cut: &Cut| {
-        let planned = new.plan(PlanOptions { cut: Some(cut.clone()), ..PlanOptions::default() }).await?;
-        Result::Ok([0, bridges::fingerprint(&planned.bridges)].contains(&wanted.bridges))
+    let sent = async |cut: &Cut| {
+        new.plan(PlanOptions { cut: Some(cut.clone()), ..PlanOptions::default() }).await.map(|planned| planned.bridges)
     };
-    if fits(cut).await? {
+    if [0, bridges::fingerprint(&sent(cut).await?)].contains(&wanted.bridges) {
         return Ok(Bridges::new());
     }
     (cut.continued, cut.columns) = (runs.continued.clone(), runs.columns.clone());
-    let waiting = go_on(old, new, cut).await?;
-    match fits(cut).await? {
-        true => Ok(waiting),
-        false => Err(Error::invalid(
+    let before = go_on(old, new, cut).await?;
+    let now = sent(cut).await?;
+    let has_all = |of: &Schema, within: &Schema| of.fields.iter().all(|column| sent_as(column, within).is_some());
+    let alike =
+        |(was, is): (&Bridge, &Bridge)| has_all(&was.columns, &is.columns) && has_all(&is.columns, &was.columns);
+    if !before.keys().eq(now.keys()) || !before.values().zip(now.values()).all(alike) {
+        return Err(Error::invalid(
             "the new text would send other columns or streams than the job above reads; change the job there, with `efctl \
              submit --replace`",
-        )),
+        ));
     }
+    wanted.bridges = 0;
+    Ok(before)
 }
 
 /// Refuses a text that would give rows which wait at sites to some of their tables alone.
