@@ -1,7 +1,8 @@
 #!/bin/sh
-# Writes deploy/hot-functions.txt: the functions of a runtime that ordinary jobs call, in the order of their first calls.
-# deploy/runtime.sh links these side by side. The kernel maps code in pieces of 64 kB, so scattered functions would keep the
-# whole file in memory. A list that has become old costs memory and nothing else. It needs Mosquitto and qemu-user:
+# Writes deploy/hot-functions.txt: the functions of a runtime that ordinary jobs call. Those of a running job come
+# first, then those of its start and its end. deploy/runtime.sh links them in this order: the kernel maps code in pieces of 64 kB,
+# so scattered functions would keep the whole file in memory. A list that has become old costs memory and nothing else.
+# It needs Mosquitto and qemu-user:
 #
 #   CARGO_PROFILE_RUNTIME_STRIP=false make runtime WITH=core
 #   sh benches/hot-functions.sh target/release/efctl target/release/ef-runtime-core-x86_64
@@ -45,25 +46,37 @@ job() {
 	"$efctl" build job.sql --runtime "$runtime"
 }
 
+# QEMU logs each piece of code when it first meets it, and again after the code was writable. SIGUSR1 makes it so.
+# shellcheck disable=SC2046 # two addresses
+set -- $(nm -n "$runtime" | sed -n 's/^\([0-9a-f]*\)... [tT] .*/0x\1000/p' | sed -n '1p; $p')
+cc -shared -fPIC -o forget.so -x c - <<-C
+	#include <signal.h>
+	#include <sys/mman.h>
+	static void forget(int signal) { mprotect((void *)$1, $2 - $1, PROT_READ | PROT_WRITE | PROT_EXEC); }
+	__attribute__((constructor)) static void listen(void) { signal(SIGUSR1, forget); }
+C
+
 runs=0
-# start FLAGS…: runs the job under QEMU, which logs each piece of code when it first meets it.
 start() {
 	runs=$((runs + 1))
-	"qemu-$(uname -m)" -d in_asm -D "log-$runs" ./job "$@" >out &
+	"qemu-$(uname -m)" -E LD_PRELOAD=./forget.so -d in_asm -D "all-$runs" ./job --quiet "$@" >out &
 }
 
 live() {
 	start "$@"
-	sleep 3
+	sleep 5
+	started=$(wc -l <"all-$runs")
+	kill -USR1 $!
 	readings "$mqtt 'readings'"
 	sleep 1
+	tail -n "+$started" "all-$runs" >"running-$runs"
 	kill $!
 	wait $! || [ $? = 130 ]
 }
 
 job "ts TIMESTAMP(3), t AS ts" "$mqtt '\${topic}'" "$mqtt 'windows'"
 live -D topic=readings --state-dir state
-live -D topic=readings --state-dir state
+live -D topic=readings --state-dir state --summary-json summary
 job "ms BIGINT, t AS TO_TIMESTAMP_LTZ(ms, 3)" "$mqtt 'readings'" "$files '\${to}'"
 live -D to=windows --state-dir other-state
 readings "$files 'readings'"
@@ -92,5 +105,5 @@ nm -n "$runtime" | awk '
 			for (at = split(names[low], all, " "); at > 0; at--) if (!told[all[at]]++) print all[at]
 		}
 	}
-	{ first = $1 == "IN:" }' - log-* >"$list"
+	{ first = $1 == "IN:" }' - running-* all-* >"$list"
 wc -l "$list"

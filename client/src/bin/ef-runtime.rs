@@ -10,10 +10,13 @@ use std::process::ExitCode;
 const KEPT_BYTES: libc::c_int = 4 << 20;
 
 fn main() -> ExitCode {
+    // All threads share one heap: each further one would keep its own peak.
     #[cfg(target_env = "gnu")]
-    for setting in [libc::M_MMAP_THRESHOLD, libc::M_TRIM_THRESHOLD] {
+    for (setting, value) in
+        [(libc::M_MMAP_THRESHOLD, KEPT_BYTES), (libc::M_TRIM_THRESHOLD, KEPT_BYTES), (libc::M_ARENA_MAX, 1)]
+    {
         // SAFETY: no other thread runs yet.
-        unsafe { libc::mallopt(setting, KEPT_BYTES) };
+        unsafe { libc::mallopt(setting, value) };
     }
     program::main().unwrap_or_else(|| {
         let message = "this file has a runtime and no job: `efctl build job.sql -o PROGRAM` adds one. A program loses its job when \

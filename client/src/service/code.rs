@@ -4,14 +4,16 @@
 use std::ffi::{c_int, c_void};
 use std::time::Duration;
 
-/// By then the start is over.
-const STARTED: Duration = Duration::from_secs(1);
+/// The pauses before the pages are given back. A small job has started after the first, a service with its jobs after the second.
+const PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(2)];
 
 /// Gives back the pages of code and constants that the start has read. Those that the process still needs come back from the
 /// file cache.
 pub async fn release_after_start() {
-    tokio::time::sleep(STARTED).await;
-    release();
+    for pause in PAUSES {
+        tokio::time::sleep(pause).await;
+        release();
+    }
 }
 
 fn release() {

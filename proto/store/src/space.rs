@@ -18,7 +18,7 @@ pub struct Space {
 /// None where it cannot be read.
 pub fn space(directory: &Path) -> Option<Space> {
     let disk = status(directory)?;
-    let blocks = |count: u64| count.saturating_mul(disk.f_frsize);
+    let blocks = |count: u64| count.saturating_mul(block_bytes(&disk));
     Some(Space { total: blocks(disk.f_blocks), free: blocks(disk.f_bavail) })
 }
 
@@ -27,16 +27,21 @@ pub fn writable(directory: &Path) -> Option<u64> {
     let disk = status(directory)?;
     // SAFETY: geteuid has no conditions.
     let is_root = unsafe { libc::geteuid() } == 0;
-    Some(disk.f_frsize.saturating_mul(if is_root { disk.f_bfree } else { disk.f_bavail }))
+    Some(block_bytes(&disk).saturating_mul(if is_root { disk.f_bfree } else { disk.f_bavail }))
 }
 
-fn status(directory: &Path) -> Option<libc::statvfs> {
+#[allow(clippy::unnecessary_cast, reason = "the size has 32 bits on some systems")]
+fn block_bytes(disk: &libc::statvfs64) -> u64 {
+    disk.f_frsize as u64
+}
+
+fn status(directory: &Path) -> Option<libc::statvfs64> {
     let path = CString::new(directory.as_os_str().as_bytes()).ok()?;
     // SAFETY: statvfs reads the string, which lives until it returns, and fills the struct it is given, for which all-zero is a
     // valid value.
     let (result, disk) = unsafe {
-        let mut disk: libc::statvfs = std::mem::zeroed();
-        (libc::statvfs(path.as_ptr(), &mut disk), disk)
+        let mut disk: libc::statvfs64 = std::mem::zeroed();
+        (libc::statvfs64(path.as_ptr(), &mut disk), disk)
     };
     // Some file systems do not tell how large they are.
     (result == 0 && disk.f_blocks > 0).then_some(disk)
