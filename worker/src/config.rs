@@ -11,8 +11,9 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// `worker.memory` when nobody says otherwise: half of the machine's memory, at most this.
-pub const MEMORY_BYTES_MAX_DEFAULT: u64 = 4 << 30;
+/// `worker.memory` when nobody says otherwise: half of the machine's memory, at most this. A process with 32 bits has addresses
+/// for less.
+pub const MEMORY_BYTES_MAX_DEFAULT: u64 = if usize::BITS == 32 { 1 << 30 } else { 4 << 30 };
 
 /// Bytes that may wait on one channel between two tasks before its sender waits.
 pub const CHANNEL_CREDIT_BYTES: usize = 4 << 20;

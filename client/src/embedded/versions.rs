@@ -72,11 +72,12 @@ fn fits(manifest: &Manifest, plan: &Plan) -> bool {
 /// The kept version that has an operator for all state of the checkpoint.
 async fn writer_of(manifest: &Manifest, state: &Root, names: &[String]) -> Result<Option<(String, Planned)>, Error> {
     for name in names {
-        let damaged = |what: String| Error::corrupt(format!("`{}` does not read back: {what}", state.show(name)));
-        let wire = Message::decode(state.read(name).await?).map_err(|error| damaged(error.to_string()))?;
-        let planned = Planned::from_wire(wire).map_err(|error| damaged(error.message))?;
-        if fits(manifest, &planned.plan) {
-            return Ok(Some((name.clone(), planned)));
+        let wire = Message::decode(state.read(name).await?).map_err(|error| Error::corrupt(error.to_string()));
+        match wire.and_then(Planned::from_wire) {
+            Ok(planned) if fits(manifest, &planned.plan) => return Ok(Some((name.clone(), planned))),
+            Ok(_) => {}
+            // Without it the state of changed operators has no place, and the start is refused for that.
+            Err(error) => tell(format_args!("`{}` is passed over: {}", state.show(name), error.message)),
         }
     }
     Ok(None)

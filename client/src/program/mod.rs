@@ -65,7 +65,7 @@ impl Args {
     /// Whether the flags or the state directory make this a device of a fleet.
     fn is_in_fleet(&self) -> bool {
         let Fleet { parent, join, site, disk, insecure } = &self.fleet;
-        let was = |directory: &String| Path::new(directory).join("parent").exists();
+        let was = |directory: &String| Path::new(directory).join("parent/site.json").exists();
         !parent.is_empty()
             || join.is_some()
             || site.is_some()

@@ -19,6 +19,7 @@ pub type Meanings = BTreeMap<OperatorId, Meaning>;
 /// Names of the columns of operators.
 pub type ColumnNames = BTreeMap<OperatorId, Vec<String>>;
 
+/// Programs keep it in their state directories, so a new field needs `#[serde(default)]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meaning {
     /// The operator's function, without its keys and aggregates.
