@@ -8,7 +8,10 @@ PROGRAMS := --workspace --exclude ef-benches
 # The parts that a first job needs. Without RocksDB, Kafka, Redis, clients of object stores and tract they build in minutes.
 SMALL := --package ef-client --bin efctl --no-default-features --features small
 # Unit tests compile in a third of the time without optimisation; dependencies stay as they are.
-PLAIN := EDGEFLOW_UNOPTIMISED=1 CARGO_PROFILE_RELEASE_OPT_LEVEL=0 $(CARGO) test --config profile.release.package.ef-coordinator.opt-level=0
+CRATES := proto store tls columns connectors worker coordinator client tests
+PLAIN := $(foreach crate,$(CRATES),--config profile.release.package.ef-$(crate).opt-level=0)
+# A runtime with the fewest libraries.
+LEAN := --package ef-client --bin ef-runtime --no-default-features --features lean,mqtt
 
 .PHONY: demo small build programs runtime test package lint deny bench chaos soak sim
 
@@ -44,7 +47,7 @@ test:
 	@$(MAKE) --no-print-directory programs
 	$(CARGO) build $(PROFILE) $(PROGRAMS) --examples
 	$(CARGO) test $(PROFILE) $(PROGRAMS) --test '*'
-	$(PLAIN) $(PROFILE) $(PROGRAMS) --lib --bins
+	EDGEFLOW_UNOPTIMISED=1 $(CARGO) test $(PROFILE) $(PLAIN) $(PROGRAMS) --lib --bins
 
 ## efctl under its three names, built for size, and the runtimes, as a tarball and a Debian package in target/package
 package: runtime
@@ -57,6 +60,7 @@ lint:
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy $(PROFILE) --workspace --all-targets -- -D warnings
 	$(CARGO) clippy $(PROFILE) $(SMALL) -- -D warnings
+	$(CARGO) clippy $(PROFILE) $(LEAN) -- -D warnings
 
 ## licences, sources, banned crates and advisories of all dependencies; advisories only where their database is in reach
 deny:

@@ -13,7 +13,6 @@ mod tests;
 mod versions;
 
 use crate::output::{tell, tell_meanwhile};
-use crate::service::code;
 use crate::summary::Summary;
 use ef_coordinator::leader::{self, Progress, alone};
 use ef_coordinator::meta::{JobState, Submitted};
@@ -153,14 +152,14 @@ pub(crate) fn run_version(
 
 fn block_on(runtime: &mut Builder, running: impl Future<Output = Result<Ended, Error>>) -> Result<Ended, String> {
     let runtime = runtime.enable_all().build().map_err(|e| format!("cannot start the runtime: {e}"))?;
-    runtime.spawn(code::release_after_start());
     let ended = runtime.block_on(running).map_err(|e| e.message);
     // Uploads of an abandoned checkpoint may still be under way; nobody waits for them.
     runtime.shutdown_timeout(Duration::from_millis(200));
     ended
 }
 
-/// `serve` opens the ports of the leader, until the channel says that the run has ended. `seen`: where the worker shows the counters of its tasks.
+/// `serve` opens the ports of the leader, until the channel says that the run has ended.
+/// `seen`: where the worker shows the counters of its tasks.
 async fn run_async(
     options: RunOptions,
     labels: BTreeMap<String, String>,

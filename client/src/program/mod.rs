@@ -112,7 +112,7 @@ fn start(job: Job) -> Result<(), Exit> {
     drop((planned, job));
     let (options, labels) = args.run.options(plan)?;
     start_log(LevelFilter::WARN, None);
-    service::raise_descriptors();
+    service::prepare_process();
     args.run.finish(live::shown(!args.run.quiet, |show| embedded::run_version(options, labels, version, show)))
 }
 

@@ -8,12 +8,16 @@ use std::time::Duration;
 const PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(2)];
 
 /// Gives back the pages of code and constants that the start has read. Those that the process still needs come back from the
-/// file cache.
-pub async fn release_after_start() {
-    for pause in PAUSES {
-        tokio::time::sleep(pause).await;
-        release();
-    }
+/// file cache. For EdgeFlow's own programs only: another one may have changed its code in memory.
+pub fn release_after_start() {
+    let work = || {
+        for pause in PAUSES {
+            std::thread::sleep(pause);
+            release();
+        }
+    };
+    // Without the thread the pages stay.
+    let _ = std::thread::Builder::new().name("release".into()).spawn(work);
 }
 
 fn release() {

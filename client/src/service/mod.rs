@@ -1,7 +1,7 @@
 //! A process that keeps its jobs in a data directory and has one worker: `efctl serve`, or a program that is a device of a fleet.
 //! The caller starts the coordinator.
 
-pub mod code;
+mod code;
 mod disk;
 
 use crate::cli::exit::Exit;
@@ -28,7 +28,9 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 pub const TEST_COMMIT_EARLY: &str = "EDGEFLOW_TEST_COMMIT_BEFORE_COMPLETION";
 const TEST_SKIP_REPLAY: &str = "EDGEFLOW_TEST_SKIP_REPLAY";
 
-pub fn raise_descriptors() {
+/// Prepares a process that runs jobs: it gets all the descriptors that it may have, and gives back the memory of its start.
+pub fn prepare_process() {
+    code::release_after_start();
     match ef_store::raise_descriptors() {
         Ok(most) => tracing::info!("{most} files and connections may be open at a time"),
         Err(error) => tracing::warn!(%error, "the limit of open files stays as it is"),
@@ -37,7 +39,7 @@ pub fn raise_descriptors() {
 
 /// Runs a service to its end.
 pub fn run(runtime: &mut Builder, service: impl Future<Output = Result<(), Error>>) -> Result<(), Exit> {
-    raise_descriptors();
+    prepare_process();
     let runtime = runtime.enable_all().build();
     let runtime = runtime.map_err(|error| Exit::Failed(format!("cannot start the runtime: {error}")))?;
     let ended = runtime.block_on(service);
@@ -142,7 +144,6 @@ impl Service {
                 ..Bugs::default()
             },
         };
-        tokio::spawn(code::release_after_start());
         let mut failure = None;
         let ended = worker.run(ready, async {
             failure = tokio::select! {

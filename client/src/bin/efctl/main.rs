@@ -1,5 +1,6 @@
 //! `efctl`: the only tool a user needs. One file a command; what a command ends with, and the exit code of that, is in
-//! `ef_client::cli::exit`. The same file is `ef-coordinator` and `ef-worker` under these names, and a job's program when it has one.
+//! `ef_client::cli::exit`. The same file is `ef-coordinator` and `ef-worker` under these names,
+//! and a job's program when it has one.
 
 mod audit;
 #[cfg(feature = "small")]

@@ -30,7 +30,7 @@ pub fn run(args: Args) -> Result<(), Exit> {
     let (sql, plan) = explain::plan(&args.job)?;
     let (options, labels) = args.run.options(plan)?;
     start_log();
-    service::raise_descriptors();
+    service::prepare_process();
     let (http, insecure) = (args.http, args.insecure);
     let ports = args.listen.map(|grpc| Ports { grpc, http, insecure });
     let ended = live::shown(!args.run.quiet, |watch| embedded::run_in(options, labels, ports, &sql, watch));

@@ -40,10 +40,10 @@ fn lacking(runtime: &Runtime, needs: &Needs) -> Vec<String> {
 /// The runtime's path and bytes. `named`: the value of `--runtime`.
 pub fn choose(named: Option<&Path>, processor: &str, needs: &Needs) -> Result<(PathBuf, Vec<u8>), String> {
     let efctl = std::env::current_exe().map_err(|error| format!("cannot find the file of efctl: {error}"))?;
-    let mut found = match named {
+    let found = match named {
         Some(path) if path == "full" => vec![Found::read(efctl)?],
         Some(path) => vec![Found::read(path.into())?],
-        None => installed(&efctl),
+        None => installed(&efctl, processor),
     };
     if let (Some(_), [one]) = (named, &found[..])
         && one.runtime.processor != processor
@@ -53,7 +53,6 @@ pub fn choose(named: Option<&Path>, processor: &str, needs: &Needs) -> Result<(P
             "the runtime {path} is for {has}, and the program is for {processor}; --for says which one is wanted"
         ));
     }
-    found.retain(|found| found.runtime.processor == processor);
     match found.into_iter().min_by_key(|found| (lacking(&found.runtime, needs).len(), found.bytes.len())) {
         Some(Found { path, runtime, bytes }) => match &lacking(&runtime, needs)[..] {
             [] => Ok((path, bytes)),
@@ -68,15 +67,16 @@ pub fn choose(named: Option<&Path>, processor: &str, needs: &Needs) -> Result<(P
     }
 }
 
-/// Runtimes beside `efctl`, as a build leaves them, and in `lib/edgeflow`, as the packages do.
-fn installed(efctl: &Path) -> Vec<Found> {
+/// The small runtimes beside `efctl`, as a build leaves them, and in `lib/edgeflow`, as the packages do. Without any, cargo's own.
+fn installed(efctl: &Path, processor: &str) -> Vec<Found> {
     let beside = efctl.parent().unwrap_or(Path::new("."));
     let packaged = beside.parent().unwrap_or(beside).join("lib/edgeflow");
-    let files =
-        [beside, &packaged].into_iter().flat_map(std::fs::read_dir).flatten().flatten().map(|entry| entry.path());
-    let is_named = |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(NAME));
-    // Files of other versions, and cargo's own, have such names too.
-    files.filter(is_named).filter_map(|path| Found::read(path).ok()).collect()
+    // Files of other versions have such names too.
+    let read = |path| Found::read(path).ok().filter(|found| found.runtime.processor == processor);
+    let files = [beside, &packaged].into_iter().flat_map(std::fs::read_dir).flatten().flatten();
+    let small = files.filter(|file| file.file_name().to_string_lossy().starts_with(&format!("{NAME}-")));
+    let small: Vec<Found> = small.filter_map(|file| read(file.path())).collect();
+    if small.is_empty() { read(beside.join(NAME)).into_iter().collect() } else { small }
 }
 
 fn remedy(processor: &str, needs: &Needs) -> String {
