@@ -230,7 +230,7 @@ fn run(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<usize> {
     Ok(left)
 }
 
-/// Whoever started us may have closed the pipe; the worker works on.
+/// The parent process may have closed the pipe; the worker works on.
 fn say(line: &str) {
     let mut out = std::io::stdout();
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());

@@ -12,9 +12,9 @@ use tokio::sync::mpsc;
 #[derive(Serialize, Deserialize)]
 pub(super) struct Entry {
     pub id: u64,
-    /// Of the process that proposed it; another one's numbers mean nothing to us.
+    /// The nonce of the process that proposed it. `id` is valid only in that process.
     pub by: u64,
-    /// Whose call caused it. None: a rule of the leader's.
+    /// The caller whose request caused it. None: a rule of the leader caused it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub author: Option<Author>,
     pub command: Command,

@@ -39,7 +39,7 @@ pub struct Parent {
     /// Names this start, and the one before.
     pub(super) boot: u64,
     pub(super) before: u64,
-    /// Of a device.
+    /// The job inside a device's program. None: the site is no device.
     pub(super) program: Option<Program>,
     access: Access,
 }
