@@ -103,6 +103,10 @@ impl Sites for Parent {
         });
         Ok(Response::new(ReceiverStream::new(orders)))
     }
+
+    async fn plan(&self, _: Request<PlanRequest>) -> Result<Response<Planned>, Status> {
+        Err(Status::unimplemented("the sites of these tests have planners"))
+    }
 }
 
 fn listen() -> (TcpIncoming, SocketAddr) {
