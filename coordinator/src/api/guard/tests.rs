@@ -133,7 +133,7 @@ async fn each_caller_reaches_what_its_role_may_and_nothing_else() {
             | "DisposeSavepoint" => "..xx...---",
             "CreateToken" | "ListTokens" | "RevokeToken" | "ListMembers" | "RevokeMember" | "ReplaceRoot" | "Audit"
             | "DeleteSite" => "...x...---",
-            "Link" if method.contains("Sites") => "......x---",
+            "Link" | "Plan" if method.contains("Sites") => "......x---",
             "Link" => ".....xx---",
             // No coordinator serves it, and says so to everybody.
             "Channel" => "xxxxxxx---",
