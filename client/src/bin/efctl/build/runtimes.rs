@@ -67,7 +67,8 @@ pub fn choose(named: Option<&Path>, processor: &str, needs: &Needs) -> Result<(P
     }
 }
 
-/// The small runtimes beside `efctl`, as a build leaves them, and in `lib/edgeflow`, as the packages do. Without any, cargo's own.
+/// The small runtimes beside `efctl`, as a build leaves them, and in `lib/edgeflow`, as the packages do.
+/// Without any, the runtime that cargo builds with the workspace.
 fn installed(efctl: &Path, processor: &str) -> Vec<Found> {
     let beside = efctl.parent().unwrap_or(Path::new("."));
     let packaged = beside.parent().unwrap_or(beside).join("lib/edgeflow");
