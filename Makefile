@@ -8,7 +8,7 @@ PROGRAMS := --workspace --exclude ef-benches
 # The parts that a first job needs. Without RocksDB, Kafka, Redis, clients of object stores and tract they build in minutes.
 SMALL := --package ef-client --bin efctl --no-default-features --features small
 # Unit tests compile in a third of the time without optimisation; dependencies stay as they are.
-CRATES := proto store tls columns connectors worker coordinator client tests
+CRATES := proto registry store tls columns connectors worker coordinator client tests
 PLAIN := $(foreach crate,$(CRATES),--config profile.release.package.ef-$(crate).opt-level=0)
 # A runtime with the fewest libraries.
 LEAN := --package ef-client --bin ef-runtime --no-default-features --features lean,mqtt

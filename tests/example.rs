@@ -156,4 +156,10 @@ fn predictive_maintenance_finds_the_planted_pumps_and_no_others() {
         .filter_map(|line| line.strip_prefix("alert:")?.split_whitespace().next()?.parse().ok())
         .collect();
     assert_eq!(in_redis, planted(), "{stdout}");
+    let kinds: Vec<&str> = stdout.lines().filter_map(|line| line.split_whitespace().nth(2)).collect();
+    assert_eq!(kinds.iter().filter(|kind| **kind == "ROLLOUT").count(), 2, "{stdout}");
+    assert!(
+        stdout.lines().any(|line| line.starts_with("error: ") && line.contains("guard `false_alerts`")),
+        "{stdout}"
+    );
 }

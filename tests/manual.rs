@@ -37,6 +37,7 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("docs/functions.md", "///", "Rust"),
     ("docs/influxdb.md", "", "QuestDB; the example has a test of its own"),
     ("docs/install.md", "sh deploy/examples", "Kafka, Mosquitto and Redis; the example has a test of its own"),
+    ("docs/models.md", "rows, and the labels", "a picture"),
     ("docs/postgres.md", "dir=", "PostgreSQL; the script has a test of its own"),
     ("docs/postgres.md", "sh deploy/examples", "PostgreSQL; the script has a test of its own"),
     ("docs/programs.md", "efctl build motors.sql", "three machines; devices have a test of their own"),

@@ -16,9 +16,11 @@ use crate::output::{tell, tell_meanwhile};
 use crate::summary::Summary;
 use ef_coordinator::leader::{self, Progress, alone};
 use ef_coordinator::meta::{JobState, Submitted};
+use ef_coordinator::models::Models;
 use ef_coordinator::workers;
 pub use ef_proto::connector::MEMORY_BYTES_MIN;
 use ef_proto::error::Error;
+use ef_proto::features::Feature;
 use ef_proto::ids::{JobId, WorkerId};
 use ef_proto::place::Tier;
 use ef_proto::plan::Plan;
@@ -131,8 +133,8 @@ pub fn run_in(
     sql: &str,
     show: &mut dyn FnMut(&View),
 ) -> Result<Ended, String> {
-    let serve = async |handle, stopped| match ports {
-        Some(ports) => ports.serve(handle, until(stopped)).await,
+    let serve = async |handle, models, stopped| match ports {
+        Some(ports) => ports.serve(handle, models, until(stopped)).await,
         None => Ok(()),
     };
     let running = run_async(options, labels, serve, (sql, None), Seen::default(), show);
@@ -146,7 +148,7 @@ pub(crate) fn run_version(
     version: Version,
     show: &mut dyn FnMut(&View),
 ) -> Result<Ended, String> {
-    let running = run_async(options, labels, async |_, _| Ok(()), ("", Some(version)), Seen::default(), show);
+    let running = run_async(options, labels, async |_, _, _| Ok(()), ("", Some(version)), Seen::default(), show);
     block_on(&mut Builder::new_current_thread(), running)
 }
 
@@ -163,7 +165,7 @@ fn block_on(runtime: &mut Builder, running: impl Future<Output = Result<Ended, E
 async fn run_async(
     options: RunOptions,
     labels: BTreeMap<String, String>,
-    serve: impl AsyncFnOnce(leader::Handle, watch::Receiver<bool>) -> Result<(), Error>,
+    serve: impl AsyncFnOnce(leader::Handle, Option<Models>, watch::Receiver<bool>) -> Result<(), Error>,
     (sql, version): (&str, Option<Version>),
     seen: Seen,
     show: &mut dyn FnMut(&View),
@@ -202,13 +204,16 @@ async fn run_async(
         restore: None,
     };
     let id = submitted.job.clone();
+    let registry =
+        Feature::Learning.is_built().then(|| settings::registry(&plan, &state, clock.clone())).transpose()?;
     let config = leader::Config { alone: true, ..leader::Config::new(state) };
     let time = clock.clone();
     let (leader, handle, progress) =
         alone::lead(start.job(submitted), config, Arc::new(move || time.steady_ms()), nonce);
     let (stop, stopped) = watch::channel(false);
     let leading = tokio::spawn(leader.run(until(stopped.clone())));
-    serve(handle.clone(), stopped).await?;
+    let (models, _serving) = registry.map(|registry| Models::start(registry, handle.clone())).unzip();
+    serve(handle.clone(), models, stopped).await?;
     let time = clock.clone();
     let worker = Host {
         home: Home::passing(directories.work.clone(), directories.durable.clone()),

@@ -8,6 +8,7 @@
 mod address;
 mod fault;
 mod follow;
+mod models;
 mod peer;
 mod seen;
 mod wait;
@@ -19,6 +20,7 @@ mod tests;
 
 pub use fault::{error_of, is_unreachable};
 pub use follow::Follow;
+pub use models::Models;
 pub use peer::{Options, SOCKET};
 pub use wait::Waited;
 
@@ -30,6 +32,7 @@ use ef_proto::wire::generated::control::control_client::ControlClient;
 use ef_proto::wire::generated::{access, control::*};
 use ef_tls::Fingerprint;
 use fault::Fault;
+use models::service as models;
 use peer::{Connection, Known, Peer};
 use std::path::Path;
 use std::sync::Arc;
@@ -222,6 +225,15 @@ calls! { control:
     Read list_sites(ListSitesRequest) -> ListSitesResponse;
     /// Answers with what was known of the site.
     Change delete_site(DeleteSiteRequest) -> Site;
+}
+
+calls! { models:
+    Read list_models(ListModelsRequest) -> ListModelsResponse;
+    Read describe_model(ModelRequest) -> ModelDescription;
+    Read get_version(VersionRequest) -> ModelVersion;
+    Read history(HistoryRequest) -> HistoryResponse;
+    /// Answers when the registry has the change; jobs switch after that.
+    Change change_model(ChangeModelRequest) -> ModelChange;
 }
 
 calls! { access:

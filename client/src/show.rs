@@ -4,6 +4,7 @@ pub mod access;
 pub mod counters;
 pub mod describe;
 pub mod human;
+pub mod models;
 pub mod sites;
 pub mod table;
 pub mod tiers;

@@ -3,9 +3,11 @@
 
 use crate::file_log::FileLog;
 use crate::leader::{Config, Handle, Leader, Options};
+use crate::models::{Models, Settings};
 use crate::uplink::{self, Parent, Relay};
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
 use ef_proto::error::{Code, Error};
+use ef_proto::features::Feature;
 use ef_proto::wire::generated::bridge::bridge_server::BridgeServer;
 use ef_tls::Within;
 use ef_tls::member::Clocks;
@@ -22,6 +24,7 @@ pub struct Device {
     leading: JoinHandle<Result<(), Error>>,
     /// Ends when it is dropped.
     _uplink: JoinSet<()>,
+    _models: Option<JoinSet<()>>,
 }
 
 impl Device {
@@ -35,15 +38,18 @@ impl Device {
         inside: Within,
     ) -> Result<Device, Error> {
         let (log, outputs) = FileLog::open(&data_dir.join(DECISIONS))?;
+        let registry = config.state.clone();
         let options = Options { config, seed: nonce, clock: clocks.steady.clone(), nonce };
         let (mut leader, handle) = Leader::new(log, outputs, options);
         let (up, connected) = watch::channel(None);
         leader.plan_with(uplink::planner(connected.clone()));
+        let settings = Settings::of(registry, clocks.wall.clone(), Some((&parent, &connected)));
+        let _models = Feature::Learning.is_built().then(|| Models::start(settings, handle.clone()).1);
         let relay = Relay::new(handle.clone(), None, None, connected);
         let bridges = BridgeServer::new(relay).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
         tokio::spawn(Server::builder().serve_with_incoming(bridges, inside));
         let uplink = uplink::start(parent, &handle, clocks, up);
-        Ok(Device { handle, leading: tokio::spawn(leader.run(std::future::pending())), _uplink: uplink })
+        Ok(Device { handle, leading: tokio::spawn(leader.run(std::future::pending())), _uplink: uplink, _models })
     }
 
     /// Waits until the leader ends, which is a failure.

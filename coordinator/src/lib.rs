@@ -11,6 +11,7 @@ pub mod leader;
 mod log;
 pub mod manifests;
 pub mod meta;
+pub mod models;
 pub mod planner;
 #[cfg(feature = "cluster")]
 pub mod process;

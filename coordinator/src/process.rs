@@ -5,6 +5,7 @@ use crate::audit::Audit;
 use crate::device::DECISIONS;
 pub use crate::flags::state_place;
 use crate::leader::{Clock, Config, Handle, Leader, Options as Leading};
+use crate::models::{Models, Settings};
 use crate::security::{Lives, Security, guards_loopback, had_login, machine_names};
 use crate::uplink::{self, Parent, Relay};
 use crate::{api, raft};
@@ -66,6 +67,7 @@ pub struct Coordinator {
     serving: JoinHandle<Result<(), Error>>,
     /// Ends when it is dropped.
     _uplink: Option<JoinSet<()>>,
+    _models: JoinSet<()>,
 }
 
 impl Coordinator {
@@ -103,6 +105,7 @@ impl Coordinator {
                 Some(Security::own(&data_dir, hosts, lives, wall)?)
             }
         };
+        let registry = config.state.clone();
         let (mut leader, handle) = Leader::new(node, log, Leading { config, seed: nonce, clock, nonce });
         let record = data_dir.join("audit.jsonl");
         leader.record_in(Audit::open(&record)?);
@@ -117,13 +120,16 @@ impl Coordinator {
         }
         let hosts = (!insecure).then_some(names);
         let (up, connected) = watch::channel(None);
+        let settings = Settings::of(registry, clocks.wall.clone(), parent.as_ref().map(|parent| (parent, &connected)));
+        let (models, _models) = Models::start(settings, handle.clone());
         let relay = Relay::new(handle.clone(), local, security.clone(), connected);
         let bridges = BridgeServer::new(relay).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
         if let Some(inside) = inside {
             tokio::spawn(Server::builder().add_service(bridges.clone()).serve_with_incoming(inside));
         }
         let uplink = parent.map(|parent| uplink::start(parent, &handle, clocks, up));
-        let rim = api::Rim { security, always, hosts, audit: Some(record), bridges: Some(Routes::new(bridges)) };
+        let (bridges, models) = (Some(Routes::new(bridges)), Some(models));
+        let rim = api::Rim { security, always, hosts, audit: Some(record), bridges, models };
         let (stop, stopped) = watch::channel(false);
         let until = |mut stopped: watch::Receiver<bool>| async move {
             // The sender lives as long as the coordinator.
@@ -131,7 +137,7 @@ impl Coordinator {
         };
         let leading = tokio::spawn(leader.run(until(stopped.clone())));
         let serving = tokio::spawn(api::serve(listeners, rim, handle.clone(), until(stopped)));
-        Ok(Coordinator { handle, ready, stop, leading, serving, _uplink: uplink })
+        Ok(Coordinator { handle, ready, stop, leading, serving, _uplink: uplink, _models })
     }
 
     /// Waits until a part of it ends by itself, which is a failure.

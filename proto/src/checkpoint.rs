@@ -5,6 +5,7 @@
 
 use crate::error::Error;
 use crate::ids::{Epoch, Incarnation, JobId, OperatorId};
+use crate::model::Assignment;
 use crate::plan::{Heir, Plan};
 use crate::wire::generated::checkpoint as wire;
 use crate::wire::{Fault, Frame};
@@ -29,6 +30,9 @@ pub struct Manifest {
     pub terminal: bool,
     pub max_parallelism: u16,
     pub operators: Vec<OperatorState>,
+    /// The versions of models for the rows after this checkpoint.
+    #[serde(default, skip_serializing_if = "Assignment::is_empty")]
+    pub models: Assignment,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

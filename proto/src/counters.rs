@@ -66,6 +66,8 @@ counters! {
     DroppedRows, "dropped_rows", Rows, Loss, "Rows that sinks left out, or that were deleted to make room.";
     LostRows, "lost_rows", Rows, Loss, "Rows that were gone before they could be read.";
     LostBytes, "lost_bytes", Bytes, Loss, "Bytes of followed files that were gone before they were read.";
+    UnscoredRows, "unscored_rows", Rows, Notice, "Rows with NULL outputs, because their model had no version or failed.";
+    UnlearnedRows, "unlearned_rows", Rows, Notice, "Rows not learned from, for an unknown class or a value that is not finite.";
     AheadRows, "ahead_rows", Rows, Notice, "Rows too far in the future to move event time.";
     Duplicates, "duplicates", Rows, Notice, "Messages left out, because their key had been there before.";
     Tombstones, "tombstones", Rows, Notice, "Messages without a value, which are no rows.";

@@ -44,6 +44,7 @@ macro_rules! features {
 features! {
     Avro "avro" "the format Avro";
     Joins "joins" "joins";
+    Learning "learning" "the registry of models, ML_LEARN and the metrics of models";
     Patterns "patterns" "MATCH_RECOGNIZE";
     Protobuf "protobuf" "the format Protobuf";
     Ranks "ranks" "OVER, Top-N and deduplication";

@@ -18,6 +18,7 @@ pub mod keys;
 pub mod left;
 pub mod losses;
 pub mod machine;
+pub mod model;
 pub mod place;
 pub mod plan;
 pub mod rpc;

@@ -19,10 +19,12 @@ mod group_aggregate;
 mod heir;
 mod identity;
 mod join;
+mod learn;
 mod lookup_join;
 mod over;
 mod pattern;
 mod predict;
+mod score;
 mod sink;
 mod source;
 mod tasks;
@@ -43,10 +45,12 @@ pub use explain::{describe, dot, text};
 pub use group_aggregate::GroupAggregate;
 pub use heir::Heir;
 pub use join::{Join, JoinInterval, JoinKind};
+pub use learn::{Algorithm, Change, Detector, Learn, Learner, Publish, PublishAction};
 pub use lookup_join::{LookupJoin, LookupKey, LookupValue};
 pub use over::{Frame, FrameUnit, Framed, Lag, Over, OverCall};
 pub use pattern::{Item, Match, Pick, Picked, Skip, Variable};
 pub use predict::{Model, Predict};
+pub use score::{Bins, Guard, Score};
 pub use sink::Sink;
 pub use source::{Progress, Source, Watermark};
 pub use tasks::{Task, Tasks};
@@ -173,7 +177,7 @@ macro_rules! operators {
 
 operators! {
     Source, Calc, WindowAssign, WindowAggregate, GroupAggregate, WindowJoin, Join, TopN, Over, Match, TemporalJoin, Unnest,
-    Predict, LookupJoin, Sink,
+    Predict, Score, Bins, Guard, Learn, Change, LookupJoin, Sink,
 }
 
 impl OperatorKind {

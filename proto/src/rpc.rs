@@ -9,6 +9,7 @@ use crate::checkpoint::{Manifest, SubtaskState};
 use crate::counters::{Counter, Counts};
 use crate::error::Error;
 use crate::ids::{DeploymentId, Epoch, OperatorId, SubtaskId, WorkerId};
+use crate::model::Assignment;
 use crate::place::Tier;
 use crate::plan::Plan;
 use serde::{Deserialize, Serialize};
@@ -247,7 +248,11 @@ pub enum Command {
     /// Start the checkpoint `epoch` at the sources.
     Trigger {
         epoch: Epoch,
+        /// The generation of models for the rows behind its barrier: the present one, or the one that was prepared last.
+        generation: u32,
     },
+    /// Load these versions beside those in use, in the place of what was prepared before; answered by `Prepared`.
+    Prepare(Assignment),
     /// `epoch` is durable and recorded: sinks may publish what they prepared up to it.
     Complete {
         epoch: Epoch,
@@ -281,6 +286,10 @@ pub struct Deploy {
     /// The job has been stopped: sources end where `restore` has them and read nothing more, for windows may have fired
     /// already. With true what is still open fires, as after `Command::Stop`.
     pub stop: Option<bool>,
+    /// The directory or URL of the registry. Empty: the job uses none.
+    pub registry: String,
+    /// The versions of models to start with.
+    pub models: Assignment,
 }
 
 /// Where the tasks of a region run.
@@ -324,6 +333,8 @@ pub enum Event {
     Ended { subtask: SubtaskId },
     /// A source waits for a checkpoint: one is to be taken before its time.
     CheckpointWanted,
+    /// The versions of a `Prepare` are loaded, or cannot be.
+    Prepared { generation: u32, refusal: Option<Error> },
     /// A task has failed; the first of them is the job's cause. Operator 0: none is to blame, a worker goes or has gone.
     Failed { operator: OperatorId, error: Error },
     /// All tasks have gone (after Stop, Cancel, a failure or the end of all inputs).

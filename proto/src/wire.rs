@@ -14,6 +14,7 @@ mod kafka_sink;
 mod lookup;
 mod losses;
 mod message;
+mod models;
 mod mqtt;
 mod newer;
 mod operator;

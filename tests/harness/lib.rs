@@ -17,6 +17,7 @@ pub mod gate;
 pub mod missing;
 pub mod modules;
 pub mod netns;
+pub mod onnx;
 pub mod process;
 pub mod program;
 pub mod proxy;

@@ -2,6 +2,7 @@
 //! uploads snapshots. As the worker's agent does, without its threads.
 
 use super::jobs::{Planned, decode};
+use super::models::{Offered, refusal};
 use super::state::Staged;
 use super::store::{Answer, Answered, Asker, Entries, Object, Op, Trouble, root};
 use super::task::{Control, Frame, NodeSnapshot, Task, TaskEvent};
@@ -27,6 +28,8 @@ pub enum ToAgent {
     },
     /// All state is there: build the tasks.
     Build,
+    /// The generation that was asked for last may be loaded.
+    Loaded(u32),
     /// A task has something to do.
     Task(usize),
     Frame {
@@ -74,6 +77,8 @@ pub struct Agent {
     pub id: DeploymentId,
     pub planned: Arc<Planned>,
     pub deploy: Deploy,
+    pub offered: Offered,
+    preparing: Option<ef_proto::model::Assignment>,
     stage: Stage,
     /// By their position; None while one is stepped.
     pub tasks: Vec<Option<Task>>,
@@ -117,6 +122,8 @@ impl World {
         let mut agent = Agent {
             id: id.clone(),
             planned: planned.clone(),
+            offered: Offered::new(deploy.models.clone().into()),
+            preparing: None,
             deploy,
             stage: Stage::Restoring,
             tasks: Vec::new(),
@@ -180,6 +187,18 @@ impl World {
             },
             ToAgent::Build if agent.stage == Stage::Restoring => self.build_agent(worker, number),
             ToAgent::Build => {}
+            ToAgent::Loaded(generation) => {
+                let is_due = agent.stage == Stage::Running;
+                let Some(loaded) = agent.preparing.take_if(|it| is_due && it.generation == generation) else { return };
+                let (deployment, refusal) = (agent.id.clone(), refusal(&loaded).map(Error::invalid));
+                if refusal.is_none() {
+                    agent.offered.replace(loaded);
+                }
+                self.step_session(
+                    worker,
+                    Step::Agent { deployment, event: rpc::Event::Prepared { generation, refusal } },
+                );
+            }
             ToAgent::Task(task) => self.step_task(worker, number, task),
             ToAgent::Frame { task, channel, frame } => {
                 if let Some(task) = agent.index.get(&task).copied() {
@@ -239,6 +258,9 @@ impl World {
         if agent.planned.is_bad() {
             return self.fail_agent(worker, number, "the text is bad".into());
         }
+        if let Some(why) = refusal(&agent.deploy.models) {
+            return self.fail_agent(worker, number, why);
+        }
         for position in 0..agent.tasks.len() {
             if let Err(why) = self.build_task(worker, number, position) {
                 if self.is_current(&id) {
@@ -267,7 +289,12 @@ impl World {
         let control = match command {
             Command::Deploy(_) => return,
             Command::Cancel | Command::End => return self.leave(worker, number),
-            Command::Trigger { epoch } => Control::Trigger(epoch),
+            Command::Prepare(assignment) => {
+                let (loaded, after) = (ToAgent::Loaded(assignment.generation), self.between(1, 150));
+                self.agent(worker, number).into_iter().for_each(|agent| agent.preparing = Some(assignment.clone()));
+                return self.tell_agent(worker, number, after, loaded);
+            }
+            Command::Trigger { epoch, generation } => Control::Trigger(epoch, generation),
             Command::Complete { epoch } => Control::Complete(epoch),
             Command::Abort { epoch } => {
                 self.abandon(worker, number, epoch);

@@ -14,6 +14,9 @@ use std::sync::Arc;
 impl World {
     /// An entry of the log has become durable.
     pub fn check_applied(&mut self, command: &Command) {
+        if self.options.models {
+            self.note_models(command);
+        }
         match command {
             Command::Submit(submitted) => {
                 if let Some((_, record)) = &submitted.restore {

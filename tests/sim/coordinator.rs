@@ -290,7 +290,9 @@ impl World {
 
     /// Epochs are given out once, by one leader, in ascending order.
     fn check_order(&mut self, order: &Order) {
-        let OrderBody::Command { deployment, command: rpc::Command::Trigger { epoch } } = &order.body else { return };
+        let OrderBody::Command { deployment, command: rpc::Command::Trigger { epoch, .. } } = &order.body else {
+            return;
+        };
         if self.options.outside_only {
             return;
         }

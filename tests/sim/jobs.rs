@@ -28,12 +28,14 @@ pub struct Row {
     /// Event time, and behind a window its number.
     pub time: i64,
     pub sum: u64,
+    /// Of the model that has scored it, until it is published.
+    pub version: u32,
 }
 
 pub fn row(split: u32, seq: u32) -> Row {
     let hash = hash_u64((u64::from(split) << 32) | u64::from(seq));
     let time = i64::from(seq) * ROW_MS + i64::from(split) * 7;
-    Row { key: (hash % KEYS) as u32, split, seq, count: 1, time, sum: hash >> 40 }
+    Row { key: (hash % KEYS) as u32, split, seq, count: 1, time, sum: hash >> 40, version: 0 }
 }
 
 pub fn keeps(row: &Row) -> bool {
@@ -138,6 +140,18 @@ CREATE TABLE a (k BIGINT, v BIGINT) WITH ('connector' = 'datagen');
 CREATE TABLE copies (k BIGINT, v BIGINT) WITH ('connector' = 'blackhole');
 INSERT INTO copies SELECT k, v FROM a;
 ";
+
+const SCORES: &str = "
+CREATE TABLE a (k BIGINT, v BIGINT) WITH ('connector' = 'datagen');
+CREATE TABLE copies (k BIGINT, v BIGINT) WITH ('connector' = 'blackhole');
+CREATE MODEL m INPUT (v BIGINT) OUTPUT (y BIGINT) WITH ('provider' = 'registry');
+INSERT INTO copies SELECT k, y FROM ML_PREDICT(TABLE a, MODEL m, DESCRIPTOR(v));
+";
+
+/// The text with or without the model on the way of the rows that are copied.
+pub fn scored(sql: &str, has_model: bool) -> String {
+    if has_model { sql.replace(COPIES, SCORES) } else { sql.replace(SCORES, COPIES) }
+}
 
 const COUNTS: &str = "
 CREATE TABLE b (k BIGINT, v BIGINT) WITH ('connector' = 'datagen');

@@ -9,6 +9,7 @@ mod check;
 mod coordinator;
 mod faults;
 mod jobs;
+mod models;
 mod net;
 mod nodes;
 mod people;
@@ -83,6 +84,20 @@ fn every_seed_keeps_all_promises() {
     assert!(seeds < 100 || often.iter().all(|count| count * 20 > seeds), "too little happens: {total:?}");
 }
 
+/// The jobs score with a model whose versions change all the time.
+#[test]
+fn versions_of_models_change_at_checkpoints_only() {
+    let mut total = Stats::default();
+    for seed in 1..=number("EDGEFLOW_SIM_SEEDS").unwrap_or(300) {
+        let options = Options { seed, models: true, ..Options::default() };
+        total.add(run(options).unwrap_or_else(|message| panic!("seed {seed}: {message}\n{}", explained(options))));
+    }
+    println!("{total:?}");
+    assert!(total.switches * 20 > total.checkpoints, "too little happens: {total:?}");
+    let bugs = Bugs { switch_at_once: true, ..Bugs::default() };
+    is_found("switch at once", bugs, true, &["another version"]);
+}
+
 #[test]
 fn one_seed_is_one_history() {
     for seed in [3, 17] {
@@ -95,7 +110,7 @@ fn one_seed_is_one_history() {
 /// The first seed that shows the bug, and how.
 fn found(bugs: Bugs, outside_only: bool) -> Option<(u64, String)> {
     (1..=SEEDS_TO_FIND).find_map(|seed| {
-        let options = Options { seed, bugs, outside_only, ..Options::default() };
+        let options = Options { seed, bugs, outside_only, models: bugs.switch_at_once, ..Options::default() };
         run(options).err().map(|message| (seed, message))
     })
 }

@@ -29,6 +29,7 @@ pub struct Node {
 pub enum Body {
     Source(Source),
     Filter(bool),
+    Score(super::models::Score),
     Count(Keyed),
     Window(Phase, Keyed),
     /// By (key, window), until the next watermark or barrier.
@@ -133,12 +134,15 @@ impl Node {
     pub fn process(&mut self, frame: Frame, world: &mut World) -> Result<(Vec<Frame>, Option<NodeSnapshot>), String> {
         let mut out = Vec::new();
         match &frame {
-            Frame::Rows(rows) => return Ok((self.rows(rows), None)),
+            Frame::Rows(rows) => return Ok((self.rows(rows, world.options.bugs.switch_at_once), None)),
             Frame::Mark(mark) => {
                 self.fire(*mark, &mut out);
                 self.watermark = *mark;
             }
-            Frame::Barrier(epoch, completed) => {
+            Frame::Barrier(epoch, completed, generation) => {
+                if let Body::Score(score) = &mut self.body {
+                    score.barrier(*generation, world);
+                }
                 self.confirm(*completed);
                 self.flush(&mut out);
                 let snapshot = self.snapshot(*epoch, world)?;
@@ -154,10 +158,11 @@ impl Node {
         Ok((out, None))
     }
 
-    fn rows(&mut self, rows: &[Row]) -> Vec<Frame> {
+    fn rows(&mut self, rows: &[Row], switches_at_once: bool) -> Vec<Frame> {
         let max = self.max_parallelism;
         let out: Vec<Row> = match &mut self.body {
             Body::Source(_) => rows.to_vec(),
+            Body::Score(score) => score.rows(rows, switches_at_once),
             Body::Filter(filters) => rows.iter().filter(|row| !*filters || keeps(row)).copied().collect(),
             Body::Count(keyed) => {
                 let mut out = Vec::new();
@@ -241,7 +246,7 @@ impl Node {
             Body::Source(source) => blob = source.position(),
             Body::Sink(sink) => blob = world.prepare(sink, epoch)?,
             Body::Count(keyed) | Body::Window(_, keyed) if !self.over => staged = Some(keyed.snapshot(epoch)),
-            Body::Count(_) | Body::Window(..) | Body::Filter(_) | Body::Local(_) => {}
+            Body::Count(_) | Body::Window(..) | Body::Filter(_) | Body::Score(_) | Body::Local(_) => {}
         }
         Ok(NodeSnapshot { subtask: self.subtask, blob, staged })
     }
@@ -260,7 +265,8 @@ impl Node {
                 world.commit(sink, epoch)?;
                 return Ok(true);
             }
-            Body::Source(_) | Body::Filter(_) | Body::Local(_) | Body::Count(_) | Body::Window(..) => {}
+            Body::Source(_) | Body::Filter(_) | Body::Score(_) | Body::Local(_) | Body::Count(_) | Body::Window(..) => {
+            }
         }
         Ok(false)
     }
@@ -352,6 +358,7 @@ impl World {
                 let parallelism = op.parallelism;
                 Body::Sink(self.open_sink(&id, subtask, parallelism, &sink.table, &blobs, restored)?)
             }
+            OperatorKind::Score(_) => Body::Score(super::models::Score::new(&agent.offered)),
             other => return Err(format!("no simulated operator for {other:?}")),
         })
     }

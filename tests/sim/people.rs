@@ -3,7 +3,7 @@
 //! lost.
 
 use super::coordinator::ToCoordinator;
-use super::jobs::{BAD, PARTS, PIPELINES, SETTINGS, sql};
+use super::jobs::{BAD, PARTS, PIPELINES, SETTINGS, scored, sql};
 use super::world::{Event, World};
 use crate::note;
 use ef_coordinator::leader::rules::RequestId;
@@ -102,6 +102,9 @@ impl World {
         for lineage in 0..self.people.lineages.len() {
             self.attend(lineage);
         }
+        if self.options.models {
+            self.desire_models();
+        }
         let busy = self.people.busy;
         if self.calm_at_ms.is_none() && self.chance(busy) {
             self.act();
@@ -176,7 +179,8 @@ impl World {
         if !self.coordinator.up || lineage.asked.is_some_and(|(by, _)| by == life) {
             return;
         }
-        let (most, sql, from) = (lineage.parallelism_max, lineage.sql.clone(), lineage.from.clone());
+        let (most, sql, from) =
+            (lineage.parallelism_max, scored(&lineage.sql, self.options.models), lineage.from.clone());
         let parallelism = Some(self.between(1, u64::from(most)) as u32);
         let name = self.name(number);
         let request = SubmitRequest { sql, name, parallelism, from_savepoint: from, ..SubmitRequest::default() };
@@ -223,7 +227,7 @@ impl World {
             7 if self.people.lineages[number].to_cancel => Request::CancelJob(CancelJobRequest { job: id, dry_run }),
             8 => Request::TriggerCheckpoint(TriggerCheckpointRequest { job: id, dry_run }),
             9..=11 => {
-                let sql = self.other_text(number, &job.sql);
+                let sql = scored(&self.other_text(number, &scored(&job.sql, false)), self.options.models);
                 let parallelism = self.chance(0.5).then_some(parallelism);
                 let allow_non_restored_state = self.chance(0.9);
                 let others = SubmitRequest::default();

@@ -89,7 +89,7 @@ impl World {
     pub fn commit(&mut self, sink: &mut Sink, epoch: Epoch) -> Result<(), String> {
         let (now, later): (Vec<_>, Vec<_>) = std::mem::take(&mut sink.pending).into_iter().partition(|p| p.0 <= epoch);
         sink.pending = later;
-        for (_, batch) in now {
+        for (barrier, batch) in now {
             let Some((standing, rows, table)) = self.outside.batches.get_mut(&batch) else {
                 return Err(format!("the hidden batch {batch:?} is gone"));
             };
@@ -98,7 +98,8 @@ impl World {
                 Standing::Deleted => return Err(format!("the hidden batch {batch:?} was deleted")),
                 Standing::Hidden => *standing = Standing::Published,
             }
-            let (rows, table) = (rows.clone(), table.clone());
+            let (mut rows, table) = (rows.clone(), table.clone());
+            self.check_versions(batch.0, barrier, &mut rows);
             self.outside.tables.entry(table).or_default().extend(rows);
             let by = self.outside.taken_over.get(&(batch.0, batch.1, batch.3)).copied().unwrap_or(0);
             if by > sink.deployment.incarnation.0 && batch.0 == sink.job && !self.options.outside_only {

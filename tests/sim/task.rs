@@ -19,14 +19,14 @@ use std::sync::Arc;
 pub enum Frame {
     Rows(Vec<Row>),
     Mark(i64),
-    /// With the checkpoint that the source knew to be complete.
-    Barrier(Epoch, Epoch),
+    /// With the checkpoint that the source knew to be complete, and the generation of models.
+    Barrier(Epoch, Epoch, u32),
     End,
 }
 
 #[derive(Clone, Debug)]
 pub enum Control {
-    Trigger(Epoch),
+    Trigger(Epoch, u32),
     Complete(Epoch),
     Abort(Epoch),
     Stop { drain: bool },
@@ -57,6 +57,7 @@ pub struct Task {
     triggered: Epoch,
     snapshotted: Epoch,
     completed: Epoch,
+    generation: u32,
     ended: bool,
     wakes_at: Option<u64>,
     next_batch_ms: u64,
@@ -103,6 +104,7 @@ impl Task {
             triggered: Epoch(0),
             snapshotted: Epoch(0),
             completed: Epoch(0),
+            generation: 0,
             ended: false,
             wakes_at: None,
             next_batch_ms: 0,
@@ -158,10 +160,10 @@ impl Task {
 
     fn control(&mut self, control: Control, place: &mut Place<'_>) -> Run {
         match control {
-            Control::Trigger(epoch) => {
+            Control::Trigger(epoch, generation) => {
                 self.triggered = epoch;
                 if self.is_source() && !self.ended {
-                    self.snapshotted = epoch;
+                    (self.snapshotted, self.generation) = (epoch, generation);
                     return self.barrier(epoch, place);
                 }
                 Ok(())
@@ -221,7 +223,8 @@ impl Task {
         let change = match frame {
             Frame::Rows(rows) => return self.flow(0, Frame::Rows(rows), place, &mut Vec::new()),
             Frame::Mark(mark) => self.merge.advance(channel, mark),
-            Frame::Barrier(epoch, completed) => {
+            Frame::Barrier(epoch, completed, generation) => {
+                self.generation = self.generation.max(generation);
                 self.completed = self.completed.max(completed);
                 let step = self.alignment.on_barrier(channel, epoch);
                 return self.aligned(step, place);
@@ -250,7 +253,7 @@ impl Task {
 
     fn barrier(&mut self, epoch: Epoch, place: &mut Place<'_>) -> Run {
         let mut nodes = Vec::new();
-        self.flow(0, Frame::Barrier(epoch, self.completed), place, &mut nodes)?;
+        self.flow(0, Frame::Barrier(epoch, self.completed, self.generation), place, &mut nodes)?;
         place.said.push(TaskEvent::Snapshot { epoch, nodes });
         Ok(())
     }

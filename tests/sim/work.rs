@@ -241,6 +241,7 @@ impl World {
             Whose::Job { id, request, job, place, planned } => {
                 let record = CheckpointRecord {
                     epoch: manifest.epoch,
+                    generation: manifest.models.generation,
                     cause: "restored".into(),
                     triggered_at_ms: 0,
                     completed_at_ms: self.now,

@@ -49,6 +49,8 @@ pub struct Bugs {
     pub retire_the_way_back: bool,
     /// Event time passes channels that were stopped, so that windows fire which a later run goes on with.
     pub stopped_channels_close: bool,
+    /// Operators take a version of their model as soon as it is loaded.
+    pub switch_at_once: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -60,6 +62,8 @@ pub struct Options {
     pub whole_trace: bool,
     /// The checks that look into the coordinator's decisions are left out: only what users see counts.
     pub outside_only: bool,
+    /// The rows that are copied are scored on their way.
+    pub models: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,6 +79,7 @@ pub struct Stats {
     pub backs: u64,
     pub savepoints: u64,
     pub resumed: u64,
+    pub switches: u64,
     pub deleted: u64,
     pub virtual_ms: u64,
 }
@@ -91,6 +96,7 @@ impl Stats {
         self.backs += other.backs;
         self.savepoints += other.savepoints;
         self.resumed += other.resumed;
+        self.switches += other.switches;
         self.deleted += other.deleted;
         self.virtual_ms += other.virtual_ms;
     }
@@ -176,6 +182,7 @@ pub struct World {
     pub store: Store,
     pub outside: Outside,
     pub people: People,
+    pub models: super::models::Models,
     pub stats: Stats,
     pub calm_at_ms: Option<u64>,
     numbers: u64,
@@ -215,6 +222,7 @@ impl World {
             store: Store::default(),
             outside: Outside::default(),
             people,
+            models: Default::default(),
             stats: Stats::default(),
             calm_at_ms: None,
             numbers: 0,

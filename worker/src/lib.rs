@@ -6,6 +6,7 @@ pub mod barrier;
 pub mod clock;
 pub mod config;
 pub mod exchange;
+pub mod learn;
 pub mod model;
 pub mod operator;
 #[cfg(feature = "program")]

@@ -90,6 +90,8 @@ struct Args {
     /// For the project's own tests: sources do not go back to their checkpoint
     #[arg(long, hide = true)]
     test_skip_replay: bool,
+    #[arg(long, hide = true)]
+    test_switch_at_once: bool,
     /// For the project's own tests: bugs of the exactly-once Kafka sink
     #[arg(long, hide = true)]
     test_kafka_no_marker: bool,
@@ -107,6 +109,9 @@ fn id(text: &str) -> std::result::Result<String, String> {
 }
 
 pub fn main() -> ExitCode {
+    if let Some(ended) = crate::model::trial::main() {
+        return ended;
+    }
     let args = Args::parse();
     let clock = Arc::new(Clock::new());
     let logs = Logs::new(clock.clone());
@@ -190,6 +195,7 @@ fn run(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<usize> {
         let bugs = Bugs {
             commit_early: args.test_commit_before_completion,
             skip_replay: args.test_skip_replay.then(Positions::default),
+            switch_at_once: args.test_switch_at_once,
             kafka: KafkaBugs {
                 no_marker: args.test_kafka_no_marker,
                 blind_retry: args.test_kafka_blind_retry,

@@ -197,7 +197,7 @@ fn obey(order: Order, held: &mut BTreeMap<DeploymentId, Held>) -> Result<Vec<Rep
             held.insert(deployment.clone(), here);
             vec![say(Event::Running)]
         }
-        Command::Trigger { epoch } => {
+        Command::Trigger { epoch, .. } => {
             let ack = |subtask: &SubtaskId| {
                 let state = SubtaskState { index: subtask.index, ..SubtaskState::default() };
                 say(Event::Acked { epoch, subtask: *subtask, state })
@@ -212,6 +212,6 @@ fn obey(order: Order, held: &mut BTreeMap<DeploymentId, Held>) -> Result<Vec<Rep
             held.remove(&deployment);
             vec![say(Event::Stopped)]
         }
-        Command::Abort { .. } | Command::Stop { .. } => Vec::new(),
+        Command::Abort { .. } | Command::Prepare(_) | Command::Stop { .. } => Vec::new(),
     })
 }

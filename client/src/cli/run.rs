@@ -22,6 +22,9 @@ pub struct Flags {
     /// Ignore the checkpoints in the state directory and start empty
     #[arg(long)]
     pub fresh: bool,
+    /// The registry of models (default: the state directory)
+    #[arg(long, value_name = "DIR|URL")]
+    pub registry: Option<String>,
     /// Write what the run did to this file as JSON
     #[arg(long, value_name = "FILE")]
     pub summary_json: Option<PathBuf>,
@@ -40,7 +43,8 @@ pub struct Flags {
 
 impl Flags {
     /// The options of the run, and the labels of its place.
-    pub fn options(&self, plan: Plan) -> Result<(RunOptions, BTreeMap<String, String>), Exit> {
+    pub fn options(&self, mut plan: Plan) -> Result<(RunOptions, BTreeMap<String, String>), Exit> {
+        plan.config.extend(self.registry.clone().map(|registry| (ef_proto::model::REGISTRY.into(), registry)));
         let machine_bytes = resources::machine_memory_bytes();
         let memory_bytes =
             self.memory.as_deref().map(|text| config::memory_bytes(Some(text), machine_bytes)).transpose();

@@ -37,13 +37,14 @@ impl Ports {
     pub(super) async fn serve(
         self,
         handle: Handle,
+        models: Option<ef_coordinator::models::Models>,
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> Result<(), Error> {
         api::check_address(self.grpc, self.insecure)?;
         self.http.map_or(Ok(()), |http| api::check_address(http, self.insecure))?;
         let listeners = api::bind(self.grpc, self.http).await?;
         tell(&listeners.ready);
-        let rim = api::Rim { hosts: (!self.insecure).then(machine_names), ..api::Rim::default() };
+        let rim = api::Rim { hosts: (!self.insecure).then(machine_names), models, ..api::Rim::default() };
         tokio::spawn(api::serve(listeners, rim, handle, stop));
         Ok(())
     }

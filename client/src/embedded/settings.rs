@@ -1,8 +1,14 @@
 //! How `efctl run` differs from a cluster in what a job's file leaves open, and what it refuses.
 
+use ef_coordinator::models::Settings;
 use ef_proto::connector::{DeliveryGuarantee, SinkConnector, SourceConnector};
+use ef_proto::error::Error;
 use ef_proto::ids::Epoch;
+use ef_proto::model::REGISTRY;
 use ef_proto::plan::{Guarantee, OperatorKind, Plan};
+use ef_store::Options;
+use ef_worker::clock::Clock;
+use std::sync::Arc;
 
 /// What `efctl run` does where the file sets nothing: a failure ends the job, and it takes periodic checkpoints only if
 /// something comes of them.
@@ -13,7 +19,8 @@ pub fn defaults(plan: &mut Plan, durable: bool) {
     // Their rows appear when a checkpoint has completed.
     let publishes = plan.operators.iter().any(|op| match &op.kind {
         OperatorKind::Sink(sink) => sink.connector.guarantee() == Guarantee::ExactlyOnce,
-        _ => false,
+        // Versions of models, and the counts of guards.
+        other => other.uses_registry(),
     });
     // What a device or a site was not told of is acknowledged by checkpoints, or kept in a log that they trim.
     let acknowledges = plan.operators.iter().any(|op| match &op.kind {
@@ -27,6 +34,13 @@ pub fn defaults(plan: &mut Plan, durable: bool) {
     }
     // All of it runs here.
     plan.operators.iter_mut().for_each(|op| op.constraint = Default::default());
+}
+
+/// The registry of the job's models: that of `--registry`, or the state directory with the job's options for it.
+pub fn registry(plan: &Plan, state: &str, clock: Arc<Clock>) -> Result<Settings, Error> {
+    let registry = plan.config.get(REGISTRY).map_or(state, String::as_str);
+    let options = if registry.starts_with(state) { Options::parse(&plan.config)? } else { Options::default() };
+    Ok(Settings { registry: registry.into(), options, clock: Arc::new(move || clock.now_ms() as u64), parent: None })
 }
 
 /// What a completed checkpoint let out to Kafka cannot be taken back: a start before it writes it again. Said before the new

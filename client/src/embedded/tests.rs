@@ -80,7 +80,7 @@ async fn each_counter_is_on_all_four_screens() {
     let options = RunOptions { plan, state_dir, resume: Resume::Fresh, memory_bytes, secrets_dir, commit_early: false };
     let seen = Seen::default();
     let mut show = |_: &View| {};
-    let serve = async |handle, stopped| ports.serve(handle, until(stopped)).await;
+    let serve = async |handle, models, stopped| ports.serve(handle, models, until(stopped)).await;
     let running = run_async(options, BTreeMap::new(), serve, (&sql, None), seen.clone(), &mut show);
     let (ended, [top, description, figures]) = tokio::join!(running, look(&seen, grpc, http));
     let summary = ended.expect("it ran").summary;

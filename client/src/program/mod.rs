@@ -77,6 +77,9 @@ impl Args {
 
 /// Runs the job in the file of this process. None: the file has none.
 pub fn main() -> Option<ExitCode> {
+    if let Some(tried) = Feature::Learning.is_built().then(ef_worker::model::trial::main).flatten() {
+        return Some(tried);
+    }
     let ended = file::own().map_err(Exit::Failed).transpose()?.and_then(start);
     Some(ended.err().unwrap_or(Exit::Done).report())
 }

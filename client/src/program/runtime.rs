@@ -13,7 +13,7 @@ static LINE: [u8; LINE_BYTES_MAX] = line();
 macro_rules! libraries {
     ($($feature:literal)+) => { [$(($feature, cfg!(feature = $feature))),+] };
 }
-const LIBRARIES: &[(&str, bool)] = &libraries!("functions" "http" "kafka" "mqtt" "onnx" "postgres" "redis" "regex" "remote-stores" "rocksdb" "schema-registry" "wasm");
+const LIBRARIES: &[(&str, bool)] = &libraries!("boosting" "functions" "http" "kafka" "mqtt" "onnx" "postgres" "redis" "regex" "remote-stores" "rocksdb" "schema-registry" "wasm");
 
 /// All features of runtimes, and whether this one has them.
 pub const FEATURES: [(&str, bool); Feature::ALL.len() + LIBRARIES.len()] = {

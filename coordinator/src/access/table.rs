@@ -9,6 +9,7 @@ pub(super) const CALLS: &[(Needs, &[&str])] = &[
     (Needs::Nothing, &["/edgeflow.access.v1.Access/Enrol", "/edgeflow.access.v1.Access/WhoAmI"]),
     (Needs::Member(Role::Worker), &["/edgeflow.agent.v1.Agents/Session"]),
     (Needs::Member(Role::Site), &["/edgeflow.control.v1.Sites/Link", "/edgeflow.control.v1.Sites/Plan"]),
+    (Needs::Member(Role::Site), &["/edgeflow.control.v1.SiteModels/Follow", "/edgeflow.control.v1.SiteModels/Fetch"]),
     // Rows of sites and of this place, on their way up.
     (Needs::Machine, &["/edgeflow.bridge.v1.Bridge/Link"]),
     (
@@ -28,6 +29,10 @@ pub(super) const CALLS: &[(Needs, &[&str])] = &[
             "/edgeflow.control.v1.Control/DescribeWorker",
             "/edgeflow.control.v1.Control/Cluster",
             "/edgeflow.control.v1.Control/ListSites",
+            "/edgeflow.control.v1.Models/ListModels",
+            "/edgeflow.control.v1.Models/DescribeModel",
+            "/edgeflow.control.v1.Models/GetVersion",
+            "/edgeflow.control.v1.Models/History",
         ],
     ),
     (
@@ -42,9 +47,12 @@ pub(super) const CALLS: &[(Needs, &[&str])] = &[
             "/edgeflow.control.v1.Control/TriggerCheckpoint",
             "/edgeflow.control.v1.Control/CreateSavepoint",
             "/edgeflow.control.v1.Control/DisposeSavepoint",
+            "/edgeflow.control.v1.Models/Pull",
         ],
     ),
     (Needs::EveryJob, &["/edgeflow.control.v1.Control/CordonWorker", "/edgeflow.control.v1.Control/DrainWorker"]),
+    // Any job may score with a model.
+    (Needs::EveryJob, &["/edgeflow.control.v1.Models/Register", "/edgeflow.control.v1.Models/ChangeModel"]),
     (
         Needs::Level(Level::Admin),
         &[

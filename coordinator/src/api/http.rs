@@ -8,6 +8,7 @@ use super::process::Process;
 use super::{Rim, browser, guard, limits};
 use crate::access::{Level, Needs, Right};
 use crate::leader::{Handle, Request, Response};
+use crate::models::Models;
 use crate::security::Security;
 use axum::extract::connect_info::Connected;
 use axum::extract::{ConnectInfo, FromRequestParts, Path, Query, State};
@@ -146,11 +147,11 @@ pub fn router(gate: Gate, rim: &Rim) -> Router {
         .route("/workers", with(viewer, get(workers)))
         .route("/sites", with(viewer, get(sites)))
         .route("/savepoints", with(viewer, get(savepoints)));
-    let security = rim.security.clone();
+    let (security, models) = (rim.security.clone(), rim.models.clone());
     Router::new()
         .route("/health", with(Needs::Nothing, get(health)))
         .route("/ready", with(Needs::Nothing, get(ready)))
-        .route("/metrics", with(viewer, get(move |by| figures(by, security))))
+        .route("/metrics", with(viewer, get(move |by| figures(by, security, models))))
         .nest("/api/v1", api)
         .fallback(|| async { Refusal(Error::new(Code::NotFound, "there is no such page")) })
         .with_state(handle)
@@ -285,8 +286,10 @@ async fn savepoints(By(handle): By, Query(of): Query<OfJob>) -> Answer<ListSavep
     Ok(Json(within(PATIENCE, answer).await?))
 }
 
-async fn figures(By(handle): By, security: Option<Arc<Security>>) -> Result<Page, Refusal> {
+async fn figures(By(handle): By, security: Option<Arc<Security>>, models: Option<Models>) -> Result<Page, Refusal> {
     let mut figures = within(PATIENCE, gather(&handle)).await?;
+    figures.models = models.map(|models| models.view().as_ref().clone()).unwrap_or_default();
+    figures.models.uses.retain(|used| handle.caller().sees(&used.job));
     figures.certificate = security.map(|security| {
         let expires_at_ms = security.current.get().credentials.expires_at_ms;
         Certificate { expires_at_ms, failures: security.failures() }
@@ -308,7 +311,7 @@ async fn gather(handle: &Handle) -> Result<Figures, Error> {
             _ => JobFigures { job, ..JobFigures::default() },
         });
     }
-    Ok(Figures { cluster, jobs, workers, sites, process: Process::read(), certificate: None })
+    Ok(Figures { cluster, jobs, workers, sites, process: Process::read(), ..Figures::default() })
 }
 
 /// Of a job that has not ended when it was listed.

@@ -4,6 +4,8 @@
 //! Counters of rows that were read and written start at 0 with each deployment of a job, which Prometheus takes for a restart. A
 //! job that has ended is listed as long as the coordinator lists it.
 
+mod models;
+
 use super::process::Process;
 use ef_proto::counters::{Counter, Counts, Kind, Unit};
 use ef_proto::standstill;
@@ -26,6 +28,7 @@ pub struct Figures {
     pub jobs: Vec<JobFigures>,
     pub workers: Vec<Worker>,
     pub sites: Vec<Site>,
+    pub models: crate::models::View,
     /// Of the coordinator.
     pub process: Process,
     /// None: connections have no TLS.
@@ -58,6 +61,7 @@ pub fn render(figures: &Figures, now_ms: u64) -> String {
     jobs(&mut page, &figures.jobs, now_ms);
     workers(&mut page, &figures.workers);
     sites(&mut page, &figures.sites, now_ms);
+    models::write(&mut page, &figures.models);
     page.text
 }
 

@@ -10,6 +10,7 @@ mod guard;
 mod http;
 mod limits;
 mod metrics;
+mod models;
 mod process;
 mod sites;
 #[cfg(test)]
@@ -18,6 +19,7 @@ mod tests;
 pub use control::Control;
 
 use crate::leader::Handle;
+use crate::models::Models;
 use crate::security::Security;
 use crate::workers::{Agents, REPORT_BYTES_MAX, closed};
 use access::Access;
@@ -25,6 +27,8 @@ use ef_proto::error::{Code, Error};
 use ef_proto::wire::generated::access::access_server::AccessServer;
 use ef_proto::wire::generated::agent::agents_server::AgentsServer;
 use ef_proto::wire::generated::control::control_server::ControlServer;
+use ef_proto::wire::generated::control::models_server::ModelsServer;
+use ef_proto::wire::generated::control::site_models_server::SiteModelsServer;
 use ef_tls::{Protocol, Stream, accept};
 use guard::Gate;
 use http::router;
@@ -101,6 +105,7 @@ pub struct Rim {
     pub audit: Option<PathBuf>,
     /// The service that takes the rows of sites.
     pub bridges: Option<Routes>,
+    pub models: Option<Models>,
 }
 
 /// Refuses an address that other machines reach, unless that is wanted. For processes without an authority.
@@ -207,6 +212,7 @@ fn grpc(gate: Gate, rim: &Rim, closing: watch::Receiver<bool>, keepalive: Keepal
     let access = Access { handle: handle.clone(), security: rim.security.clone(), audit: rim.audit.clone() };
     let signs = rim.security.as_ref().map_or_else(|| watch::channel(None).1, |security| security.signs());
     let sites = sites::Sites { handle: handle.clone(), closing: closing.clone(), signs: signs.clone() };
+    let models = models::Service { handle: handle.clone(), models: rim.models.clone(), closing: closing.clone() };
     let agents = Agents::new(handle, closing, signs, keepalive.worker);
     Server::builder()
         .concurrency_limit_per_connection(REQUESTS_AT_ONCE)
@@ -222,6 +228,8 @@ fn grpc(gate: Gate, rim: &Rim, closing: watch::Receiver<bool>, keepalive: Keepal
         .add_service(AccessServer::new(access))
         .add_service(AgentsServer::new(agents).max_decoding_message_size(REPORT_BYTES_MAX))
         .add_service(sites.service())
+        .add_service(ModelsServer::new(models.clone()))
+        .add_service(SiteModelsServer::new(models).max_decoding_message_size(models::REPORT_BYTES_MAX))
 }
 
 fn gone(server: &str, error: &dyn std::fmt::Display) -> Error {

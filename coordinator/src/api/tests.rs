@@ -125,6 +125,8 @@ pub(super) fn echo(request: Request) -> Result<Response, Error> {
         | Request::SiteText(_)
         | Request::SiteLost { .. }
         | Request::Backlogs
+        | Request::WatchModels { .. }
+        | Request::DesireModels { .. }
         | Request::Hold { .. }
         | Request::AuditHead) => return Err(Error::invalid(format!("{request:?}"))),
         Request::Events { job, after } => {

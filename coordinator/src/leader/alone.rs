@@ -77,7 +77,15 @@ pub fn lead(job: Job, config: Config, clock: Clock, nonce: u64) -> (Leader, Hand
 
 fn restored(epoch: Epoch) -> CheckpointRecord {
     let (triggered_at_ms, completed_at_ms, bytes, new_bytes) = (0, 0, 0, 0);
-    CheckpointRecord { epoch, cause: "restored".into(), triggered_at_ms, completed_at_ms, bytes, new_bytes }
+    CheckpointRecord {
+        epoch,
+        cause: "restored".into(),
+        triggered_at_ms,
+        completed_at_ms,
+        bytes,
+        new_bytes,
+        generation: 0,
+    }
 }
 
 struct Alone {

@@ -3,9 +3,11 @@
 
 use crate::access::Caller;
 use crate::audit::Head;
+use crate::meta::Scoring;
 use crate::meta::access::{Grants, Member};
 use ef_proto::error::{Code, Error};
 use ef_proto::ids::{JobId, WorkerId};
+use ef_proto::model::{Reference, Served};
 use ef_proto::rpc::{Backlog, Hello, Order, Report};
 use ef_proto::wire::generated::access::{self, Token};
 use ef_proto::wire::generated::control::*;
@@ -97,6 +99,15 @@ pub enum Request {
         site: String,
         link: Link,
     },
+    /// The jobs that refer to models of the registry: when they have changed since the last answer, or `at_once`.
+    WatchModels {
+        at_once: bool,
+    },
+    /// The versions that a job is to score with.
+    DesireModels {
+        job: JobId,
+        desired: Desired,
+    },
     /// The caller that a token stands for.
     Authenticate {
         token: String,
@@ -161,6 +172,33 @@ pub enum Request {
     },
 }
 
+/// By reference: its versions, or why it has none. A reference that is missing has not been looked up yet.
+pub type Desired = BTreeMap<String, Result<Served, String>>;
+
+/// A job that refers to models of the registry.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ModelJob {
+    pub id: JobId,
+    pub name: String,
+    pub is_from_above: bool,
+    /// Each with whether the job scores rows with it.
+    pub references: Vec<(Reference, bool)>,
+    pub desired: Desired,
+    pub scoring: Scoring,
+    pub refusals: Vec<Refusal>,
+    /// Of its newest checkpoint.
+    pub tallies: Vec<Tally>,
+}
+
+/// Desired versions that a worker could not load.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Refusal {
+    pub served: Served,
+    pub reason: String,
+    /// The file is to blame, and is not tried again.
+    pub is_final: bool,
+}
+
 /// Where the source of a stream runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SourceAt {
@@ -196,6 +234,7 @@ pub enum Response {
     Source(SourceAt),
     Backlogs(BTreeMap<JobId, Backlog>),
     SiteText(SiteText),
+    ModelJobs(Vec<ModelJob>),
     Caller(Caller),
     Token(Token),
     Tokens(Vec<Token>),

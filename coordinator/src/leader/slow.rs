@@ -263,6 +263,7 @@ fn written(models: &BTreeMap<String, Vec<u8>>) -> BTreeMap<String, String> {
 fn record(manifest: &Manifest, now: u64) -> CheckpointRecord {
     CheckpointRecord {
         epoch: manifest.epoch,
+        generation: manifest.models.generation,
         cause: "restored".into(),
         triggered_at_ms: manifest.triggered_at_ms.max(0) as u64,
         completed_at_ms: now,

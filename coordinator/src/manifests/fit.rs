@@ -132,7 +132,8 @@ pub(super) fn lost_names(manifest: &Manifest, plan: &Plan) -> Option<String> {
 }
 
 fn has_state(operator: &OperatorState) -> bool {
-    operator.subtasks.iter().any(|subtask| !subtask.keyed.is_empty() || !subtask.blob.is_empty())
+    let is_kept = |blob: &[u8]| !blob.is_empty() && !blob.starts_with(ef_proto::model::TALLIES);
+    operator.subtasks.iter().any(|subtask| !subtask.keyed.is_empty() || is_kept(&subtask.blob))
 }
 
 fn keeps_state(kind: &OperatorKind) -> bool {

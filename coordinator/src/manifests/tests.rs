@@ -27,6 +27,7 @@ pub(super) fn manifest(epoch: u64, incarnation: u64, files: impl IntoIterator<It
             parallelism: 1,
             subtasks: vec![subtask],
         }],
+        models: Default::default(),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::job::{Job, Pending};
 use super::{Change, Command, ENDED_MAX, JobState, Meta, Parts, Savepoint, SavepointState, Submitted};
+use ef_proto::features::Feature;
 use ef_proto::ids::{Epoch, Incarnation, JobId};
 use ef_proto::plan::Plan;
 use std::collections::{BTreeMap, VecDeque};
@@ -100,6 +101,7 @@ impl Meta {
                     job.event(at_ms, "CHECKPOINT", message);
                 }
                 job.completed += 1;
+                job.switch(at_ms, checkpoint.epoch, checkpoint.generation);
                 job.confirm(at_ms, checkpoint.epoch);
                 if job.completed == 1 {
                     job.end_inheritance();
@@ -110,6 +112,10 @@ impl Meta {
                     let line = job.part.as_ref().map(|part| part.job.clone());
                     line.iter().for_each(|line| self.release(line));
                 }
+            }
+            Command::Assign { job, at_ms, assigned } => {
+                let Some(job) = self.running(&job).filter(|_| Feature::Learning.is_built()) else { return };
+                job.assign(at_ms, assigned);
             }
             Command::Retire { job, epochs } => {
                 if let Some(job) = self.jobs.get_mut(&job) {
@@ -225,6 +231,7 @@ impl Meta {
             parts,
             deleted_losses: None,
             abandoned: false,
+            scoring: Default::default(),
             events: VecDeque::new(),
             sequence: 0,
         };

@@ -3,7 +3,7 @@
 use super::access;
 use super::change::Text;
 use super::job::{CheckpointRecord, Deployed, Stopping};
-use super::{JobState, Part, Site, hex};
+use super::{Assigned, JobState, Part, Site, hex};
 use ef_proto::ids::{Epoch, JobId, OperatorId, WorkerId};
 use ef_proto::place::Tier;
 use serde::{Deserialize, Serialize};
@@ -61,6 +61,12 @@ pub enum Command {
         job: JobId,
         at_ms: u64,
         checkpoint: CheckpointRecord,
+    },
+    /// The versions of a job's models.
+    Assign {
+        job: JobId,
+        at_ms: u64,
+        assigned: Assigned,
     },
     /// These checkpoints are no longer retained.
     Retire {

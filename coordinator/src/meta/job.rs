@@ -1,7 +1,7 @@
 //! One job, as it is remembered.
 
 use super::change::{Change, Replacement};
-use super::{Part, Parts, hex};
+use super::{Part, Parts, Scoring, hex};
 use ef_proto::ids::{Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
 use ef_proto::job_state::JobState;
 use ef_proto::wire::generated::control::Losses;
@@ -70,6 +70,8 @@ pub struct Job {
     /// It was cancelled without a savepoint: nobody goes on with what workers keep for it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub abandoned: bool,
+    #[serde(default, skip_serializing_if = "Scoring::is_unused")]
+    pub scoring: Scoring,
     pub events: VecDeque<JobEvent>,
     /// Number of the last event.
     pub sequence: u64,
@@ -96,6 +98,9 @@ pub struct CheckpointRecord {
     /// That it refers to, and what of that was new.
     pub bytes: u64,
     pub new_bytes: u64,
+    /// Of the job's models, as its barrier has carried it.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub generation: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,6 +132,10 @@ pub struct JobEvent {
     pub at_ms: u64,
     pub kind: String,
     pub message: String,
+}
+
+fn is_zero(number: &u32) -> bool {
+    *number == 0
 }
 
 fn first() -> u32 {

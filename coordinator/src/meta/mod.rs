@@ -10,6 +10,7 @@ mod change;
 mod command;
 pub mod hex;
 mod job;
+mod scoring;
 mod sites;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ pub use change::{Change, Replacement, Stage, Text};
 pub use command::{Command, Submitted};
 pub use ef_proto::job_state::JobState;
 pub use job::{CheckpointRecord, Deployed, Job, JobEvent, Pending, Stopping};
+pub use scoring::{Assigned, Scoring};
 pub use sites::{Below, Part, Parts, Site, everywhere};
 
 use ef_proto::error::Error;

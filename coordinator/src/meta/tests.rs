@@ -40,6 +40,7 @@ fn complete(job: &str, epoch: u64) -> Command {
         completed_at_ms: 8,
         bytes: 10,
         new_bytes: 3,
+        generation: 0,
     };
     Command::Complete { job: JobId(job.into()), at_ms: 8, checkpoint }
 }

@@ -15,4 +15,4 @@ pub use driver::start;
 pub use parent::{Given, Parent};
 pub use planner::planner;
 pub use program::Program;
-pub use relay::Relay;
+pub use relay::{Above, Relay};

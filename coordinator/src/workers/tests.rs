@@ -117,7 +117,7 @@ fn heartbeat(cpu_millis: u32) -> Report {
 }
 
 fn trigger(term: u64) -> Order {
-    order(term, Command::Trigger { epoch: ef_proto::ids::Epoch(1) })
+    order(term, Command::Trigger { epoch: ef_proto::ids::Epoch(1), generation: 0 })
 }
 
 fn order(term: u64, command: Command) -> Order {
@@ -251,6 +251,8 @@ async fn worker_that_takes_no_orders_holds_up_nobody_and_can_be_dismissed() {
         state: String::new(),
         slots: 1,
         stop: None,
+        models: Default::default(),
+        registry: String::new(),
     };
     let big = order(3, Command::Deploy(Box::new(deploy)));
     // Until the connection's buffers and the queue are full.

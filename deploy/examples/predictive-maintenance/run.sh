@@ -1,9 +1,9 @@
 #!/bin/sh
 # Predictive maintenance with real servers on this machine: Apache Kafka, Mosquitto and Redis on loopback, simulated pumps,
-# the job, and what it has found. Everything is started here on free ports, lives in one temporary directory, and ends
-# with the script (Ctrl-C, too).
+# the job, and what it has found; then a model that learns, and its rollouts. Everything is started here on free ports, lives in one
+# temporary directory, and ends with the script (Ctrl-C, too).
 #
-#   sh deploy/examples/predictive-maintenance/run.sh [READINGS]      180000 unless given: a minute and a half
+#   sh deploy/examples/predictive-maintenance/run.sh [READINGS]      180000 unless given: three minutes in all
 set -eu
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -155,3 +155,25 @@ echo "the last alert of each pump, in Redis:"
 for key in $(redis-cli -p "$redis_port" --scan --pattern 'alert:*' | sort); do
 	echo "$key $(redis-cli -p "$redis_port" hmget "$key" window_start p_faulty | tr '\n' ' ')"
 done
+
+echo
+echo "a model that learns: it is rolled out, and a bad version takes itself back"
+"$efctl" run "$here/learn.sql" --quiet --state-dir "$work/learn" --listen 127.0.0.1:0 --http 127.0.0.1:0 \
+	-D mqtt="$mqtt" -D redis="$redis" >"$work/learn.log" 2>&1 &
+pids="$pids $!"
+wait_for "the learning job" 60 grep -q "^ready" "$work/learn.log"
+coordinator=http://$(sed -n 's/^ready grpc=\([^ ]*\).*/\1/p' "$work/learn.log")
+model() { "$efctl" --coordinator "$coordinator" model "$@"; }
+"$efctl" run "$here/sensors.sql" --quiet -D kafka="$kafka" -D mqtt="$mqtt" -D rows=2000000 >"$work/sensors.log" 2>&1 &
+# First, so that the pumps end before their brokers.
+pids="$! $pids"
+wait_for "a second version" 120 model pull failure 2 -o "$work/second.onnx"
+try() { model rollout failure "$1" --steps 50%,100% --every 1s --min-rows 500 --guard false_alerts --wait=2min; }
+# Exit code 1: the guards have taken it back.
+try 2 || [ $? -eq 1 ]
+"$efctl" run "$here/mistake.sql" --quiet --registry "$work/laptop" >/dev/null
+"$efctl" model --registry "$work/laptop" pull mistake -o "$work/mistake.onnx" >/dev/null
+bad=$(model register failure "$work/mistake.onnx" | cut -d ' ' -f 2)
+try "$bad" 2>&1 || [ $? -eq 1 ]
+model history failure
+echo "the learner's accuracy, in Redis: $(redis-cli -p "$redis_port" hget learner:failure accuracy)"

@@ -61,3 +61,10 @@ WITH (
 
 INSERT INTO at_gateway SELECT * FROM readings WHERE MOD(pump, 2) = 0;
 INSERT INTO at_hub SELECT * FROM readings WHERE MOD(pump, 2) = 1;
+
+-- Each pump reports once a second whether it has failed: at the end of its half minute of heat.
+CREATE TABLE reports (pump BIGINT, ts TIMESTAMP(3), failed BOOLEAN)
+WITH ('connector' = 'mqtt', 'url' = 'mqtt://${mqtt}', 'topic' = 'factory/reports', 'qos' = '1', 'format' = 'json');
+
+INSERT INTO reports
+SELECT pump, ts, bearing > 0E0 AND MOD(second_of_run, 60) = 44 FROM planted WHERE MOD(seq / 20, 10) = 9;

@@ -39,6 +39,7 @@ fn manifest() -> impl Strategy<Value = Manifest> {
             terminal,
             max_parallelism,
             operators,
+            models: Default::default(),
         },
     )
 }
@@ -78,6 +79,7 @@ fn manifest_of_a_newer_version_is_refused_by_its_number() {
         terminal: false,
         max_parallelism: 128,
         operators: Vec::new(),
+        models: Default::default(),
     };
     let mut bytes = manifest.encode();
     bytes[4] = 9;

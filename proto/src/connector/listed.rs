@@ -13,7 +13,7 @@ pub use super::kafka_source::METADATA as KAFKA_METADATA;
 pub use super::lookup::OPTIONS as EVERY_LOOKUP;
 pub use super::mqtt::{METADATA as MQTT_METADATA, OPTIONS as MQTT};
 pub use super::nexmark::OPTIONS as NEXMARK;
-pub use super::parse::PRINT_OPTIONS as PRINT;
+pub use super::parse::{GUARD_OPTIONS as GUARD, PRINT_OPTIONS as PRINT};
 pub use super::records::{
     AVRO_OPTIONS as AVRO, CONFLUENT_OPTIONS as AVRO_CONFLUENT, DEBEZIUM_OPTIONS as DEBEZIUM_JSON,
     PROTOBUF_OPTIONS as PROTOBUF, RAW_OPTIONS as RAW,

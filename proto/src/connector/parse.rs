@@ -16,6 +16,9 @@ use crate::schema::Schema;
 
 const PREFIX: Opt = Opt::new("print-identifier", Opt::TEXT, "Text before each row.");
 /// All options of `print`.
+const MODEL: Opt = Opt::new("model", Opt::TEXT, "The name in the registry of the model that is judged.").required();
+
+pub const GUARD_OPTIONS: &[&Opt] = &[&MODEL];
 pub const PRINT_OPTIONS: &[&Opt] = &[&PREFIX];
 
 impl SourceConnector {
@@ -156,6 +159,8 @@ impl SinkConnector {
             "bridge" => Ok((SinkConnector::Bridge(BridgeSink::parse(options)?), None)),
             "print" => Ok((SinkConnector::Print { prefix: PREFIX.take(options) }, None)),
             "blackhole" => Ok((SinkConnector::Blackhole, None)),
+            // The planner puts the operator that counts in front of it.
+            "model-guard" => MODEL.text(options).map(|_| (SinkConnector::Blackhole, None)),
             "kafka" | "upsert-kafka" => {
                 let upsert = connector == "upsert-kafka";
                 let kafka = KafkaSink::parse(options, schema, primary_key, changelog, upsert)?;

@@ -226,6 +226,18 @@ functions! {
         BitmapToArray "ef_bitmap_to_array" ["BITMAP_TO_ARRAY"] "(bitmap)" [BYTES] -> Array(Box::new(Int32)), LATER;
         BitmapToString "ef_bitmap_to_string" ["BITMAP_TO_STRING"] "(bitmap)" [BYTES] -> String, LATER;
     }
+    // The parts of ML_ACCURACY and the other metrics of models. The first argument is the metric's name in SQL.
+    Metrics {
+        // The loss of one row, whose mean is the metric.
+        MlLoss "ef_ml_loss" ["ML_ACCURACY", "ML_LOG_LOSS", "ML_MAE", "ML_RMSE"] JUDGED [TEXT, ANY, ANY]
+            => |a| are_judged(&a[1..]).then_some(Float64), INNER;
+        // The number under which ML_COUNTS counts the row.
+        MlCell "ef_ml_cell" ["ML_PRECISION", "ML_RECALL", "ML_F1", "ML_ROC_AUC"] JUDGED [TEXT, ANY, ANY]
+            => |a| are_judged(&a[1..]).then_some(Int64), INNER;
+        MlMetric "ef_ml_metric" [] "(metric, counts, average)" [TEXT, BYTES, TEXT] -> Float64;
+        // PSI, or the share of missing values.
+        MlDrift "ef_ml_drift" [] "(figure, counts, shares)" [TEXT, BYTES, BYTES] -> Float64;
+    }
     Time {
         ToTimestampLtz "ef_to_timestamp_ltz" ["TO_TIMESTAMP_LTZ"] "(number, 0 or 3)" [NUMBER, OPT | WHOLE] -> TimestampLtz(Milli);
         // NULL where it does not parse.
@@ -269,6 +281,12 @@ const ONE_TYPE: &str = "(values of one type)";
 const OPERANDS: &str = "exact numbers, times with intervals, or intervals with integers";
 const SINGLE_ITEMS: &str = "(array of numbers, strings, booleans, dates or times)";
 const TWO_ARRAYS: &str = "(array, array), both of one type";
+
+const JUDGED: &str = "(label, prediction): numbers or booleans, or two strings";
+
+fn are_judged(args: &[DataType]) -> bool {
+    args.iter().all(|ty| of(ty) & (NUMBER | BOOLEAN) != 0) || args.iter().all(|ty| of(ty) & TEXT != 0)
+}
 
 fn first(args: &[DataType]) -> Option<DataType> {
     args.first().cloned()

@@ -143,6 +143,9 @@ aggregates! {
     BitmapOr = 16 ["BITMAP_OR_AGG"] "(bitmap)" bitmap, |_| vec![DataType::Bytes], LATER | BITMAP | ONCE;
     BitmapAnd = 17 ["BITMAP_AND_AGG"] "(bitmap)" bitmap, |_| vec![DataType::Bytes], LATER | BITMAP | ONCE;
     BitmapXor = 18 ["BITMAP_XOR_AGG"] "(bitmap)" bitmap, |_| vec![DataType::Bytes], LATER | BITMAP;
+    // How often each number came. ML_F1, ML_ROC_AUC and ML_DRIFT are computed from it.
+    MlCounts = 19 ["ML_COUNTS"] "(BIGINT)"
+        |arg| (*arg == DataType::Int64).then_some(DataType::Bytes), |_| vec![DataType::Bytes], LATER;
 }
 
 const SINGLE: &str = "(a number, string, boolean, date or time)";

@@ -4,6 +4,7 @@
 use super::Time;
 use super::validate::column;
 use crate::expr::Expr;
+use crate::model::Reference;
 use crate::schema::{DataType, Schema};
 
 pub trait Describe {
@@ -31,6 +32,11 @@ pub trait Describe {
     /// names, as their positions change with the text of the job.
     fn added(&self, _input: &Schema) -> String {
         self.identity()
+    }
+
+    /// The model of the registry whose versions the operator follows.
+    fn reference(&self) -> Option<&Reference> {
+        None
     }
 }
 

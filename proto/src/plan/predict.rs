@@ -17,8 +17,9 @@ pub struct Predict {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Model {
     pub name: String,
-    /// `onnx`.
+    /// `onnx`; or `registry` or `learn`, which have no digest.
     pub provider: String,
+    /// The file, or the model's name in the registry.
     pub path: String,
     /// crc32 and length of the file that was checked at plan time; a worker refuses another.
     pub digest: String,
@@ -30,27 +31,52 @@ pub struct Model {
     pub batch_rows: u32,
 }
 
+impl Model {
+    /// The columns that the model makes of these columns of the input.
+    pub(super) fn columns(&self, input: &Schema, args: &[usize]) -> Result<Vec<Column>, String> {
+        if args.len() != self.inputs.len() {
+            return Err(format!("{} columns for the {} inputs of the model", args.len(), self.inputs.len()));
+        }
+        for (arg, field) in args.iter().zip(&self.inputs.fields) {
+            let ty = column(input, *arg, "argument")?;
+            if *ty != field.ty {
+                return Err(format!("input `{}` is {}, and column {arg} is {ty}", field.name, field.ty));
+            }
+        }
+        if self.bindings.iter().collect::<HashSet<_>>().len() > self.outputs.len() {
+            return Err("more bindings than outputs".into());
+        }
+        let scored = |field: &Field| Column::made(field.ty.clone(), args.to_vec(), format!("{}({{}})", self.name));
+        Ok(self.outputs.fields.iter().map(scored).collect())
+    }
+
+    /// The bindings of declared outputs to those of a classifier, by their types: a float is the probability of the second of two
+    /// classes, or there is one for each class; an ARRAY has all probabilities; any other column is the label. None: the number
+    /// of floats does not fit.
+    pub fn by_type(outputs: &Schema, label: &str, probabilities: &str, classes: usize) -> Option<Vec<String>> {
+        let is_float = |ty: &DataType| matches!(ty, DataType::Float32 | DataType::Float64);
+        let mut next = match outputs.fields.iter().filter(|field| is_float(&field.ty)).count() {
+            1 if classes == 2 => 1..,
+            floats if floats == classes || floats == 0 => 0..,
+            _ => return None,
+        };
+        let binding = |field: &Field| match &field.ty {
+            DataType::Array(_) => Some(probabilities.to_string()),
+            ty if is_float(ty) => Some(format!("{probabilities}[{}]", next.next()?)),
+            _ => Some(label.to_string()),
+        };
+        outputs.fields.iter().map(binding).collect()
+    }
+}
+
 impl Describe for Predict {
     fn facts(&self) -> Facts {
         Facts::new(vec![Input::any(false)])
     }
 
     fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
-        let (model, input) = (&self.model, &inputs[0]);
-        if self.args.len() != model.inputs.len() {
-            return Err(format!("{} columns for the {} inputs of the model", self.args.len(), model.inputs.len()));
-        }
-        for (arg, field) in self.args.iter().zip(&model.inputs.fields) {
-            let ty = column(input, *arg, "argument")?;
-            if *ty != field.ty {
-                return Err(format!("input `{}` is {}, and column {arg} is {ty}", field.name, field.ty));
-            }
-        }
-        if model.bindings.iter().collect::<HashSet<_>>().len() > model.outputs.len() {
-            return Err("more bindings than outputs".into());
-        }
-        let scored = |field: &Field| Column::made(field.ty.clone(), self.args.clone(), format!("{}({{}})", model.name));
-        Ok(Column::passed(0, input, input.len()).chain(model.outputs.fields.iter().map(scored)).collect())
+        let input = &inputs[0];
+        Ok(Column::passed(0, input, input.len()).chain(self.model.columns(input, &self.args)?).collect())
     }
 
     fn identity(&self) -> String {

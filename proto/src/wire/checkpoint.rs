@@ -18,6 +18,7 @@ message!(Manifest {
     terminal,
     max_parallelism: narrow,
     operators: list,
+    models: or_default(nested),
 });
 message!(OperatorState { id: id(OperatorId), name, parallelism, subtasks: list });
 message!(SubtaskState {

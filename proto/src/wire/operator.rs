@@ -31,7 +31,7 @@ oneof!(OperatorKind in operator {
     source: Source, calc: Calc, window_assign: WindowAssign, window_aggregate: WindowAggregate,
     group_aggregate: GroupAggregate, window_join: WindowJoin, predict: Predict, sink: Sink, lookup_join: LookupJoin,
     join: Join, top_n: TopN, over: Over, unnest: Unnest, r#match: Match,
-    temporal_join: TemporalJoin,
+    temporal_join: TemporalJoin, score: Score, bins: Bins, guard: Guard, learn: Learn, change: Change,
 });
 
 impl From<&Constraint> for wire::Constraint {

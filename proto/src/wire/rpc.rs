@@ -49,7 +49,7 @@ impl TryFrom<wire::Report> for Report {
                 event: Event::try_from(chosen(
                     event.event,
                     "event.event",
-                    "running, acked, declined, committed, ended, failed, stopped, checkpoint_wanted",
+                    "running, acked, declined, committed, ended, failed, stopped, checkpoint_wanted, prepared",
                 )?)
                 .map_err(|fault| fault.within("event"))?,
             },
@@ -204,6 +204,9 @@ impl From<&Event> for deployment_event::Event {
             }
             Event::Stopped => Wire::Stopped(wire::Nothing {}),
             Event::CheckpointWanted => Wire::CheckpointWanted(wire::Nothing {}),
+            Event::Prepared { generation, refusal } => {
+                Wire::Prepared(wire::Prepared { generation: *generation, refusal: refusal.as_ref().map(Into::into) })
+            }
         }
     }
 }
@@ -235,6 +238,10 @@ impl TryFrom<deployment_event::Event> for Event {
             }
             Wire::Stopped(_) => Event::Stopped,
             Wire::CheckpointWanted(_) => Event::CheckpointWanted,
+            Wire::Prepared(wire::Prepared { generation, refusal }) => Event::Prepared {
+                generation,
+                refusal: refusal.map(|refusal| nested(refusal, "prepared.refusal")).transpose()?,
+            },
         })
     }
 }
@@ -283,7 +290,7 @@ impl TryFrom<wire::Order> for Order {
                 command: Command::try_from(chosen(
                     command.command,
                     "command.command",
-                    "deploy, trigger, complete, abort, stop, cancel",
+                    "deploy, trigger, complete, abort, stop, cancel, trigger_generation, prepare",
                 )?)
                 .map_err(|fault| fault.within("command"))?,
             },
@@ -297,7 +304,11 @@ impl From<&Command> for deployment_command::Command {
         use deployment_command::Command as Wire;
         match command {
             Command::Deploy(deploy) => Wire::Deploy(deploy.as_ref().into()),
-            Command::Trigger { epoch } => Wire::Trigger(epoch.0),
+            Command::Trigger { epoch, generation: 0 } => Wire::Trigger(epoch.0),
+            Command::Trigger { epoch, generation } => {
+                Wire::TriggerGeneration(wire::Trigger { epoch: epoch.0, generation: *generation })
+            }
+            Command::Prepare(assignment) => Wire::Prepare(assignment.into()),
             Command::Complete { epoch } => Wire::Complete(epoch.0),
             Command::Abort { epoch } => Wire::Abort(epoch.0),
             Command::Stop { drain } => Wire::Stop(wire::Stop { drain: *drain }),
@@ -314,7 +325,11 @@ impl TryFrom<deployment_command::Command> for Command {
         use deployment_command::Command as Wire;
         Ok(match command {
             Wire::Deploy(deploy) => Command::Deploy(Box::new(nested(deploy, "deploy")?)),
-            Wire::Trigger(epoch) => Command::Trigger { epoch: Epoch(epoch) },
+            Wire::Trigger(epoch) => Command::Trigger { epoch: Epoch(epoch), generation: 0 },
+            Wire::TriggerGeneration(wire::Trigger { epoch, generation }) => {
+                Command::Trigger { epoch: Epoch(epoch), generation }
+            }
+            Wire::Prepare(assignment) => Command::Prepare(nested(assignment, "prepare")?),
             Wire::Complete(epoch) => Command::Complete { epoch: Epoch(epoch) },
             Wire::Abort(epoch) => Command::Abort { epoch: Epoch(epoch) },
             Wire::Stop(stop) => Command::Stop { drain: stop.drain },
@@ -324,7 +339,16 @@ impl TryFrom<deployment_command::Command> for Command {
     }
 }
 
-message!(Deploy { plan, placement: required, restore: optional(nested), state, slots, stop: optional(nested) });
+message!(Deploy {
+    plan,
+    placement: required,
+    restore: optional(nested),
+    state,
+    slots,
+    stop: optional(nested),
+    registry,
+    models: or_default(nested),
+});
 message!(drain: bool => Stop { drain });
 
 impl From<&Placement> for wire::Placement {

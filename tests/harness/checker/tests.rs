@@ -303,6 +303,7 @@ impl StoreModel {
             terminal: false,
             max_parallelism: 128,
             operators: vec![operator],
+            models: Default::default(),
         };
         let at = self.at(&path::manifest(Epoch(named)));
         std::fs::create_dir_all(at.parent().expect("below the root")).expect("writable");

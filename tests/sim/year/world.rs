@@ -308,7 +308,7 @@ impl World {
                     is_new = true;
                     self.deploy(&deployment, &deploy)?
                 }
-                Command::Trigger { epoch } if is_here => self.snapshot(epoch),
+                Command::Trigger { epoch, .. } if is_here => self.snapshot(epoch),
                 Command::Complete { epoch } if is_here => self.complete(epoch)?,
                 Command::Cancel | Command::End => {
                     if is_here {
@@ -318,7 +318,9 @@ impl World {
                     vec![Event::Stopped]
                 }
                 Command::Stop { .. } => return Err("the job is stopped, and nobody has asked for that".into()),
-                Command::Trigger { .. } | Command::Complete { .. } | Command::Abort { .. } => Vec::new(),
+                Command::Trigger { .. } | Command::Complete { .. } | Command::Abort { .. } | Command::Prepare(_) => {
+                    Vec::new()
+                }
             };
             for event in said {
                 self.cloud.report(Report::Event { deployment: deployment.clone(), event }, self.now);

@@ -34,4 +34,6 @@ pub struct Barrier {
     /// The last checkpoint that the source knew to be complete when this one began. Word of that may come to a worker
     /// after the barrier does, over another worker's channel; what the snapshot reuses depends on it.
     pub completed: Epoch,
+    /// The generation of the job's models for the rows behind it. 0: the job has none.
+    pub generation: u32,
 }

@@ -14,6 +14,8 @@ pub struct Bugs {
     pub commit_early: bool,
     /// A restarted source continues at the position that it had reached, not at its checkpoint.
     pub skip_replay: Option<Positions>,
+    /// A new version of a model scores as soon as it is loaded, not from a barrier on.
+    pub switch_at_once: bool,
     pub kafka: KafkaBugs,
 }
 

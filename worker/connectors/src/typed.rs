@@ -43,6 +43,7 @@ pub const TYPED: &[About] = &[
     about("datagen", &[Read], "Random or counted rows, to try things out.", listed::DATAGEN, &[]),
     about("nexmark", &[Read], "The events of an auction, for benchmarks.", listed::NEXMARK, &[]),
     about("print", &[Written], "Rows on standard output, with the table's name.", listed::PRINT, &[]),
+    about("model-guard", &[Written], "Counts that judge the versions of a model.", listed::GUARD, &[]),
     about("blackhole", &[Written], "Nothing: rows are counted and dropped.", &[], &[]),
 ];
 

@@ -1,6 +1,7 @@
 //! From a plan to running tasks: those that are placed here. Fuses operators, restores state, starts threads.
 
 use super::full;
+use super::models::Models;
 use super::run::panicked;
 use super::scratch::{self, scratch};
 use super::values::Values;
@@ -55,6 +56,8 @@ struct Held {
     scratch: tempdir::Owned,
     _registration: Option<Registration>,
     _modules: Modules,
+    /// None: the job uses no registry.
+    models: Option<Models>,
 }
 
 /// A task's thread, from the outside.
@@ -72,7 +75,7 @@ pub(super) type Failed = (OperatorId, Error);
 pub(super) async fn deploy(
     with: Deployment,
     mut command: Deploy,
-) -> std::result::Result<(Vec<Started>, Vec<Metered>), Failed> {
+) -> std::result::Result<(Vec<Started>, Vec<Metered>, Option<Models>), Failed> {
     let nowhere = |e: Error| (OperatorId(0), e);
     let plan = Plan::decode(&command.plan).map_err(nowhere)?;
     if let (None, Some(what)) = (&command.restore, full::told(&plan)) {
@@ -84,7 +87,15 @@ pub(super) async fn deploy(
     let modules = tokio::task::spawn_blocking(move || Modules::load(&modules)).await;
     let modules = modules.map_err(|e| nowhere(Error::new(Code::Internal, format!("deployment: {e}"))))?;
     let scratch = scratch(&with.config.work_dir, &with.id);
-    let held = Held { scratch, _registration: registration, _modules: modules.map_err(nowhere)? };
+    let models = match plan.operators.iter().find(|op| op.kind.uses_registry()) {
+        Some(op) if !Feature::Learning.is_built() => return Err((op.id, Feature::Learning.missing())),
+        Some(op) => {
+            Some(Models::start(&command, &plan, |subtask| wiring.is_here(subtask)).await.map_err(|e| (op.id, e))?)
+        }
+        None => None,
+    };
+    let held =
+        Held { scratch, _registration: registration, _modules: modules.map_err(nowhere)?, models: models.clone() };
     let held = Arc::new(held);
     let heirs = command.restore.as_mut().map(|manifest| manifest.inherit(&plan)).unwrap_or_default();
     let mut restored: HashMap<SubtaskId, Vec<Restored>> = HashMap::new();
@@ -94,9 +105,10 @@ pub(super) async fn deploy(
         restored.entry(subtask).or_default().push(part.map_err(|e| (subtask.operator, e))?);
     }
     // Opening stores and reading model files blocks; the runtime's threads are not for that.
-    tokio::task::spawn_blocking(move || Builder::new(&with, &command, &plan, wiring, held, restored, heirs)?.build())
-        .await
-        .map_err(|e| nowhere(Error::new(Code::Internal, format!("deployment: {e}"))))?
+    let build = move || Builder::new(&with, &command, &plan, wiring, held, restored, heirs)?.build();
+    let built = tokio::task::spawn_blocking(build).await;
+    let (started, metered) = built.map_err(|e| nowhere(Error::new(Code::Internal, format!("deployment: {e}"))))??;
+    Ok((started, metered, models))
 }
 
 /// Boxed, because the compiler cannot see through the streams in `download` that the future is Send.
@@ -408,6 +420,16 @@ impl<'a> Builder<'a> {
                     let input = inputs.first().ok_or_else(|| Error::new(Code::Internal, "a lookup join without input"));
                     let join = |lookup| LookupJoin::new(spec, input?, &op.schema, lookup);
                     lookup.and_then(join).map(|join| -> Box<dyn operator::Operator> { Box::new(join) })
+                }
+                kind if Feature::Learning.is_built()
+                    && kind.uses_registry()
+                    && let Some(models) = &self.held.models =>
+                {
+                    let obstacles = self.no_obstacles();
+                    let (job, bug) = ((self.plan, &self.with.id.job), self.with.config.bugs.switch_at_once);
+                    let operator = models.operator(job, (op, index), &inputs[0], obstacles.reporter(), bug);
+                    self.obstacles.insert(subtask, obstacles);
+                    operator
                 }
                 kind => operator::build(kind, &inputs, &op.schema, self.plan.max_parallelism, key_groups.clone()),
             };

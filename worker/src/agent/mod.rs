@@ -8,6 +8,7 @@ mod home;
 mod host;
 mod link;
 mod logs;
+mod models;
 mod run;
 mod scratch;
 mod session;

@@ -8,17 +8,21 @@
 mod tests;
 
 use super::deploy::{Deployment, Failed, Started, deploy};
+use super::models::Models;
 use crate::config::WorkerConfig;
 use crate::connector::Bridges;
 use crate::connector::sync::lock;
 use crate::error::{Code, Error, Result};
 use crate::exchange::{Exchange, is_broken_channel};
 use crate::metrics::{Metered, Reporter};
+use crate::model::Generation;
 use crate::state::{Origin, Root, Staged, upload};
 use crate::task::{Clock, Control, NodeSnapshot, TaskEvent};
 use ef_proto::checkpoint::SubtaskState;
 use ef_proto::counters::Counter;
+use ef_proto::features::Feature;
 use ef_proto::ids::{DeploymentId, Epoch, OperatorId};
+use ef_proto::model::Assignment;
 use ef_proto::plan::Plan;
 use ef_proto::rpc::{Command, Deploy, Event, ObstacleKind};
 use ef_store::{Location, Options, Patience};
@@ -62,9 +66,13 @@ pub struct Agent {
     /// See `Place::last`.
     last: Arc<AtomicBool>,
     stage: Stage,
+    /// The generation of models that is being loaded.
+    preparing: Option<Preparing>,
     /// A failure has been reported, or the deployment was cancelled: what follows is fallout.
     leaving: bool,
 }
+
+type Preparing = (u32, Pin<Box<dyn Future<Output = Result<Generation>> + Send>>);
 
 enum Stage {
     Idle,
@@ -83,6 +91,7 @@ struct Deployed {
     root: Root,
     started: Vec<Started>,
     metered: Vec<Metered>,
+    models: Option<Box<Models>>,
 }
 
 impl Agent {
@@ -96,7 +105,7 @@ impl Agent {
         let counters = metered.clone();
         let last = Arc::new(AtomicBool::new(!means.config.resumable));
         let (tasks, stage, leaving) = (Some(tasks), Stage::Idle, false);
-        let agent = Agent { id, means, events, tasks, metered: counters, last, stage, leaving };
+        let agent = Agent { id, means, events, tasks, metered: counters, last, stage, preparing: None, leaving };
         tokio::spawn(agent.run(commands_rx, tasks_rx).instrument(span));
         AgentHandle { commands, events: events_rx, metered }
     }
@@ -112,6 +121,7 @@ impl Agent {
                     None => break,
                 },
                 deployed = starting(&mut self.stage) => self.deployed(deployed),
+                (generation, loaded) = preparing(&mut self.preparing) => self.prepared(generation, loaded),
                 event = tasks.recv(), if heard => match event {
                     Some(event) => self.task_event(event),
                     None => {
@@ -145,11 +155,12 @@ impl Agent {
         match command {
             Command::Deploy(deploy) => self.deploy(*deploy),
             // While the tasks are being started there is nobody to hear these, and nobody sends them.
-            Command::Trigger { epoch } => {
+            Command::Prepare(assignment) => self.prepare(assignment),
+            Command::Trigger { epoch, generation } => {
                 if let Stage::Deployed { job, .. } = &self.stage {
                     job.started.iter().for_each(|started| started.metrics.time.checkpoint_triggered(epoch.0));
                 }
-                self.control(&Control::Trigger(epoch));
+                self.control(&Control::Trigger(epoch, generation));
             }
             Command::Complete { epoch } => self.control(&Control::Complete(epoch)),
             Command::Abort { epoch } => {
@@ -166,9 +177,24 @@ impl Agent {
         Vec::new()
     }
 
+    /// Starts to load a generation, in the place of another that is being loaded.
+    fn prepare(&mut self, assignment: Assignment) {
+        let Stage::Deployed { job: Deployed { models: Some(models), .. }, .. } = &self.stage else { return };
+        let is_repeated = self.preparing.as_ref().is_some_and(|(generation, _)| *generation == assignment.generation);
+        if Feature::Learning.is_built() && !is_repeated && !self.leaving {
+            self.preparing = Some((assignment.generation, models.load(assignment)));
+        }
+    }
+
+    fn prepared(&mut self, generation: u32, loaded: Result<Generation>) -> Vec<Event> {
+        self.preparing = None;
+        let Stage::Deployed { job: Deployed { models: Some(models), .. }, .. } = &self.stage else { return Vec::new() };
+        vec![Event::Prepared { generation, refusal: loaded.map(|loaded| models.offer(loaded)).err() }]
+    }
+
     /// Tells everybody to leave.
     fn cancel(&mut self) {
-        self.leaving = true;
+        (self.leaving, self.preparing) = (true, None);
         // Before its Deploy: the deployment will not come to be.
         self.tasks = None;
         match std::mem::replace(&mut self.stage, Stage::Gone) {
@@ -200,8 +226,8 @@ impl Agent {
         self.stage = Stage::Starting(tokio::spawn(async move {
             let root = open(&command, &id).await.map_err(|error| (OperatorId(0), error))?;
             let with = Deployment { id, config, clock, root: root.clone(), exchange, bridges, events: tasks, last };
-            let (started, metered) = deploy(with, command).await?;
-            Ok(Deployed { root, started, metered })
+            let (started, metered, models) = deploy(with, command).await?;
+            Ok(Deployed { root, started, metered, models: models.map(Box::new) })
         }));
     }
 
@@ -297,6 +323,14 @@ async fn starting(stage: &mut Stage) -> std::result::Result<Deployed, Failed> {
             Err(e) => Err((OperatorId(0), Error::new(Code::Internal, format!("deployment: {e}")))),
         },
         _ => std::future::pending().await,
+    }
+}
+
+/// Waits until a generation is loaded; for ever if none is being loaded.
+async fn preparing(preparing: &mut Option<Preparing>) -> (u32, Result<Generation>) {
+    match preparing {
+        Some((generation, loading)) => (*generation, loading.await),
+        None => std::future::pending().await,
     }
 }
 

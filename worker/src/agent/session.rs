@@ -90,6 +90,7 @@ enum Item {
     Failed(DeploymentId),
     Stopped(DeploymentId),
     CheckpointWanted(DeploymentId),
+    Prepared(DeploymentId),
 }
 
 /// The stream, as far as the rules know it.
@@ -222,6 +223,10 @@ impl Session {
             Item::Failed(id) => {
                 let (operator, error) = held(&id)?.failed.clone()?;
                 (id, rpc::Event::Failed { operator, error })
+            }
+            Item::Prepared(id) => {
+                let event = held(&id)?.prepared.clone()?;
+                (id, event)
             }
             // Also of those that are not held: that is the answer to a Cancel.
             Item::Stopped(id) => (id, rpc::Event::Stopped),

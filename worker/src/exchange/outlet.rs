@@ -92,8 +92,8 @@ impl Remote {
             Frame::Settled(at) => {
                 self.outlet.put_frame(wire::Frame { body: Some(Body::WatermarkMs(at)), settled: true }, 0)
             }
-            Frame::Barrier(Barrier { epoch, completed }) => {
-                self.outlet.put(Body::Barrier(wire::Barrier { epoch: epoch.0, completed: completed.0 }), 0)
+            Frame::Barrier(Barrier { epoch, completed, generation }) => {
+                self.outlet.put(Body::Barrier(wire::Barrier { epoch: epoch.0, completed: completed.0, generation }), 0)
             }
             Frame::Idle(silent_ms) => self.outlet.put(Body::Idle(wire::Idle { silent_ms }), 0),
             Frame::End => self.outlet.put(Body::End(Nothing {}), 0),

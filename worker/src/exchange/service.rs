@@ -157,8 +157,8 @@ impl Receiving {
             Some(Body::Data(data)) => return self.data(data),
             Some(Body::WatermarkMs(at)) if frame.settled => Frame::Settled(at),
             Some(Body::WatermarkMs(at)) => Frame::Watermark(at),
-            Some(Body::Barrier(wire::Barrier { epoch, completed })) => {
-                Frame::Barrier(Barrier { epoch: Epoch(epoch), completed: Epoch(completed) })
+            Some(Body::Barrier(wire::Barrier { epoch, completed, generation })) => {
+                Frame::Barrier(Barrier { epoch: Epoch(epoch), completed: Epoch(completed), generation })
             }
             Some(Body::Idle(wire::Idle { silent_ms })) => Frame::Idle(silent_ms),
             Some(Body::End(_)) => {

@@ -9,6 +9,7 @@ use arrow_array::types::*;
 use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, BooleanArray, PrimitiveArray, StringArray};
 use arrow_buffer::NullBuffer;
 use arrow_schema::DataType as Arrow;
+use ef_proto::plan::Model;
 use ef_proto::schema::{DataType, Schema};
 use std::sync::Arc;
 
@@ -105,7 +106,7 @@ pub fn complete(args: &[ArrayRef]) -> Option<NullBuffer> {
 }
 
 /// The numbers of a column as f64 (exact but for huge BIGINTs, which no float model tells apart either).
-fn numbers(column: &dyn Array) -> Result<Vec<f64>> {
+pub fn numbers(column: &dyn Array) -> Result<Vec<f64>> {
     fn of<T: ArrowPrimitiveType>(column: &dyn Array, to: impl Fn(T::Native) -> f64) -> Vec<f64> {
         column.as_primitive::<T>().values().iter().map(|v| to(*v)).collect()
     }
@@ -191,11 +192,15 @@ pub struct Bound {
 
 /// Binds the declared outputs: by `'onnx.outputs'`, else by name, else by position (a matrix fills as many scalar
 /// columns as it has). `found` are the graph's outputs as a run for one row gave them.
+///
+/// `by_type`: the columns are declared for all versions of a model, whatever tool has exported them. A classifier's outputs are
+/// then bound by [`Model::by_type`] before their position counts, and a BOOLEAN is a label or a probability above one half.
 pub fn bind(
     outputs: &Schema,
     names: &[String],
     found: &[(Kind, Vec<usize>)],
     option: Option<&str>,
+    by_type: bool,
 ) -> std::result::Result<Vec<Bound>, String> {
     let width = |output: usize| found[output].1.iter().skip(1).product::<usize>();
     let listed = || {
@@ -205,15 +210,7 @@ pub fn bind(
         });
         all.collect::<Vec<_>>().join(", ")
     };
-    let by_name = |name: &str| -> Option<Bound> {
-        let (name, column) = match name.strip_suffix(']').and_then(|name| name.rsplit_once('[')) {
-            Some((name, column)) => (name, Some(column.parse().ok()?)),
-            None => (name, None),
-        };
-        let output =
-            names.iter().position(|n| n == name).or_else(|| names.iter().position(|n| n.eq_ignore_ascii_case(name)))?;
-        Some(Bound { output, column })
-    };
+    let by_name = |name: &str| Bound::named(name, names);
     let bounds: Vec<Bound> = if let Some(option) = option {
         let wanted: Vec<&str> = option.split(',').map(str::trim).collect();
         if wanted.len() != outputs.len() {
@@ -225,6 +222,8 @@ pub fn bind(
         bound.collect::<std::result::Result<_, _>>()?
     } else if let Some(bounds) = outputs.fields.iter().map(|field| by_name(&field.name)).collect() {
         bounds
+    } else if by_type && let Some(wanted) = of_classifier(outputs, names, found) {
+        wanted.iter().filter_map(|name| by_name(name)).collect()
     } else {
         let (mut output, mut column) = (0, 0);
         let mut bounds = Vec::new();
@@ -263,7 +262,8 @@ pub fn bind(
         } else {
             bound.column.map_or(columns == 1, |column| column < columns)
         };
-        if !fits || !accepted.contains(item) {
+        let is_flag = by_type && field.ty == DataType::Boolean && ty.is_number();
+        if !fits || !(accepted.contains(item) || is_flag) {
             let names: Vec<String> = accepted.iter().map(DataType::to_string).collect();
             let names = names.join(" or ");
             let wanted =
@@ -279,7 +279,47 @@ pub fn bind(
     Ok(bounds)
 }
 
+/// The bindings of a graph with a label and probabilities, or with one probability. None: it is another graph.
+fn of_classifier(outputs: &Schema, names: &[String], found: &[(Kind, Vec<usize>)]) -> Option<Vec<String>> {
+    let width = |shape: &[usize]| shape.iter().skip(1).product::<usize>();
+    match found {
+        [(label, of_label), (scores, shape)] if !label.is_float() && width(of_label) == 1 && scores.is_float() => {
+            Model::by_type(outputs, &names[0], &names[1], width(shape))
+        }
+        [(score, shape)] if score.is_float() && width(shape) == 1 => Model::by_type(outputs, &names[0], &names[0], 1),
+        _ => None,
+    }
+}
+
+/// The declared outputs of a model, from tensors with the `names` that its bindings use.
+pub fn bound_columns(
+    model: &Model,
+    names: &[&str],
+    tensors: &[Tensor],
+    valid: Option<NullBuffer>,
+) -> Result<Vec<ArrayRef>> {
+    let column = |(field, binding): (&ef_proto::schema::Field, &String)| {
+        let wrong = || Error::invalid(format!("output `{}` cannot be `{binding}`", field.name));
+        let bound = Bound::named(binding, names).ok_or_else(wrong)?;
+        let (mut column, tensor) = (Column::new(&field.ty)?, &tensors[bound.output]);
+        let width = column.extend(tensor, bound, tensor.shape[0]).ok_or_else(wrong)?;
+        Ok(column.finish(matches!(field.ty, DataType::Array(_)), width, valid.clone()))
+    };
+    model.outputs.fields.iter().zip(&model.bindings).map(column).collect()
+}
+
 impl Bound {
+    /// Reads what [`Bound::shown`] writes. Letter case decides only between two outputs.
+    fn named(name: &str, names: &[impl AsRef<str>]) -> Option<Bound> {
+        let (name, column) = match name.strip_suffix(']').and_then(|name| name.rsplit_once('[')) {
+            Some((name, column)) => (name, Some(column.parse().ok()?)),
+            None => (name, None),
+        };
+        let names = || names.iter().map(AsRef::as_ref);
+        let output = names().position(|n| n == name).or_else(|| names().position(|n| n.eq_ignore_ascii_case(name)))?;
+        Some(Bound { output, column })
+    }
+
     /// `probabilities` or `probabilities[1]`: how the plan writes it down.
     pub fn shown(self, names: &[String]) -> String {
         match self.column {
@@ -315,8 +355,14 @@ impl Column {
             }
         }
         let width = tensor.width();
+        if bound.column.is_some_and(|column| column >= width) {
+            return None;
+        }
         match (&mut self.0, &tensor.values) {
             (Values::Boolean(out), Values::Boolean(values)) => take(values, width, bound, rows, out),
+            (Values::Boolean(out), values) => {
+                take(&values.float64()?.iter().map(|value| *value > 0.5).collect::<Vec<_>>(), width, bound, rows, out);
+            }
             (Values::Text(out), Values::Text(values)) => take(values, width, bound, rows, out),
             (Values::Float32(out), values) => take(&values.float32()?, width, bound, rows, out),
             (Values::Float64(out), values) => take(&values.float64()?, width, bound, rows, out),

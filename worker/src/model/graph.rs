@@ -1,6 +1,7 @@
 //! An ONNX file: read, checked for what cannot run or is known to be computed wrongly, and handed to the engine that
-//! runs it: `rows` where it has all operators, else tract.
+//! runs it: `rows` or `dense` where they have all operators, else tract.
 
+use super::dense::Network;
 use super::rows::Chain;
 use super::tensor::{Kind, Tensor};
 use super::{FILE_BYTES_MAX, onnx};
@@ -43,7 +44,11 @@ pub enum Plan {
 
 impl Plan {
     pub fn takes_any_rows(&self) -> bool {
-        matches!(self, Plan::Rows(_))
+        match self {
+            Plan::Rows(_) => true,
+            #[cfg(feature = "onnx")]
+            Plan::Tract(plan) => plan.takes_any_rows,
+        }
     }
 
     pub fn run(&self, inputs: Vec<Tensor>) -> std::result::Result<Vec<Tensor>, String> {
@@ -108,27 +113,36 @@ impl Graph {
         let inputs = inputs.map(port).collect::<std::result::Result<Vec<Port>, String>>()?;
         let outputs = graph.output.iter().map(|output| output.name.clone()).collect();
         let names: Vec<String> = inputs.iter().map(|port| port.name.clone()).collect();
-        let engine = match Chain::new(graph, &names) {
+        let engine = match Chain::new(graph, &names, model.producer_name == onnx::PRODUCER) {
             Some(chain) => Engine::Rows(Arc::new(chain?)),
-            None => other_engine(bytes, graph)?,
+            None => match network(bytes, graph, &inputs) {
+                Some(network) => Engine::Rows(Arc::new(Chain::of(network))),
+                None => other_engine(bytes, graph)?,
+            },
         };
         Ok(Graph { engine, inputs, outputs, digest })
     }
 
-    /// A plan for inputs of exactly these shapes.
-    pub fn plan(&self, shapes: &[Vec<usize>]) -> std::result::Result<Plan, String> {
+    /// A plan for this many rows, or for any number. `shapes`: of the inputs, behind the row axis.
+    pub fn plan(&self, rows: Option<usize>, shapes: &[Vec<usize>]) -> std::result::Result<Plan, String> {
         match &self.engine {
             Engine::Rows(chain) => {
-                let _ = shapes;
+                let _ = (rows, shapes);
                 Ok(Plan::Rows(chain.clone()))
             }
             #[cfg(feature = "onnx")]
             Engine::Tract(engine) => {
                 let kinds: Vec<Kind> = self.inputs.iter().map(|port| port.kind).collect();
-                engine.plan(&kinds, shapes).map(Plan::Tract)
+                engine.plan(&kinds, rows, shapes).map(Plan::Tract)
             }
         }
     }
+}
+
+fn network(bytes: &[u8], graph: &onnx::Graph, inputs: &[Port]) -> Option<Network> {
+    let [Port { name, kind: Kind::Float32, shape: Some(shape) }] = inputs else { return None };
+    let [None, Some(columns)] = shape[..] else { return None };
+    Network::parse(bytes, graph, name, columns)
 }
 
 /// Whether a model file runs only with the feature `onnx`.

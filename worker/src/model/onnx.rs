@@ -1,10 +1,15 @@
 //! The part of the ONNX file format that is looked at here: graph, nodes with their attributes, inputs and outputs.
 //! Weights are passed over; the engine that runs them reads them itself.
 
+/// The producer of the files that EdgeFlow's learners write.
+pub const PRODUCER: &str = "EdgeFlow";
+
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Model {
     #[prost(int64, tag = "1")]
     pub ir_version: i64,
+    #[prost(string, tag = "2")]
+    pub producer_name: String,
     #[prost(message, optional, tag = "7")]
     pub graph: Option<Graph>,
     #[prost(message, repeated, tag = "8")]

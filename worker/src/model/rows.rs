@@ -1,9 +1,10 @@
 //! Operators that work row by row, and graphs made of nothing else: trees with what tools put around them. They run
 //! here, for any number of rows, in every build; the same operators stand in larger graphs that tract runs.
 
-use super::onnx;
 use super::tensor::{Kind, Tensor, Values};
 use super::trees::Trees;
+use super::{linear, onnx};
+use ef_proto::features::Feature;
 use std::collections::HashMap;
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -28,8 +29,10 @@ pub enum Columns {
 pub const NAMES: [&str; 6] =
     ["TreeEnsembleClassifier", "TreeEnsembleRegressor", "Scaler", "Imputer", "LabelEncoder", "ZipMap"];
 
+pub type Parsed = Result<Arc<dyn RowOp>, String>;
+
 /// None: another operator.
-pub fn operator(node: &onnx::Node) -> Option<Result<Arc<dyn RowOp>, String>> {
+pub fn operator(node: &onnx::Node) -> Option<Parsed> {
     fn shared(op: impl RowOp) -> Arc<dyn RowOp> {
         Arc::new(op)
     }
@@ -61,15 +64,27 @@ struct Step {
 }
 
 impl Chain {
-    /// None: another engine is needed.
-    pub fn new(graph: &onnx::Graph, inputs: &[String]) -> Option<Result<Chain, String>> {
-        if !graph.node.iter().all(|node| node.input.len() == 1 && NAMES.contains(&node.op_type.as_str())) {
+    /// None: another engine is needed. `is_learned`: a learner has written the graph, which may have operators of `linear`.
+    pub fn new(graph: &onnx::Graph, inputs: &[String], is_learned: bool) -> Option<Result<Chain, String>> {
+        let is_ours = |node: &onnx::Node| node.input.len() == 1 && NAMES.contains(&node.op_type.as_str());
+        let learned =
+            |node: &onnx::Node| if is_learned && Feature::Learning.is_built() { linear::operator(node) } else { None };
+        if !graph.node.iter().all(|node| is_ours(node) || learned(node).is_some()) {
             return None;
         }
-        Some(Chain::build(graph, inputs))
+        Some(Chain::build(graph, inputs, &|node| operator(node).or_else(|| learned(node))))
     }
 
-    fn build(graph: &onnx::Graph, inputs: &[String]) -> Result<Chain, String> {
+    /// A graph that is one operator, with one output.
+    pub fn of(op: impl RowOp) -> Chain {
+        Chain { steps: vec![Step { op: Arc::new(op), from: 0 }], inputs: 1, outputs: vec![1] }
+    }
+
+    fn build(
+        graph: &onnx::Graph,
+        inputs: &[String],
+        operator: &dyn Fn(&onnx::Node) -> Option<Parsed>,
+    ) -> Result<Chain, String> {
         let mut places: HashMap<&str, usize> = inputs.iter().map(String::as_str).zip(0..).collect();
         let mut next = inputs.len();
         let mut steps = Vec::with_capacity(graph.node.len());

@@ -1,19 +1,23 @@
 //! A model at plan time ([`inspect`]) and at run time ([`Runner`]).
 //!
 //! A runner holds plans for a few batch sizes and pads the last rows of a call to the smallest that holds them, so
-//! that a window of ten rows does not pay for a thousand.
+//! that a window of ten rows does not pay for a thousand. Each plan has its own copy of the weights, so a large version of
+//! the registry has one plan for any number of rows.
 
 use super::BATCH_ROWS_DEFAULT;
 use super::binding::{self, Bound, Column, Feed};
 use super::carried;
-use super::graph::{Graph, Plan};
+use super::graph::{Graph, Plan, Port, shown};
 use super::tensor::{Kind, Tensor};
 use crate::error::{Code, Context, Error, Result};
 use arrow_array::ArrayRef;
 use ef_proto::plan::Model;
-use ef_proto::schema::{DataType, Schema};
+use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeMap;
 use std::path::Path;
+
+/// A version with a larger file has one plan.
+const SMALL_FILE_BYTES: usize = 1 << 20;
 
 /// Checks the file against the declared columns by building it and running one row of zeros.
 pub fn inspect(path: &Path, inputs: &Schema, outputs: &Schema, options: &BTreeMap<String, String>) -> Result<Model> {
@@ -24,7 +28,7 @@ pub fn inspect(path: &Path, inputs: &Schema, outputs: &Schema, options: &BTreeMa
             Error::invalid(format!("'onnx.batch-rows' is `{text}`; a number from 1 to 65536 would be accepted"))
         })?,
     };
-    let checked = Checked::new(graph, inputs, outputs, options.get("onnx.outputs").map(String::as_str))
+    let checked = Checked::new(graph, inputs, outputs, options.get("onnx.outputs").map(String::as_str), false)
         .map_err(|what| Error::invalid(format!("model file `{}`: {what}", path.display())))?;
     Ok(Model {
         name: String::new(),
@@ -53,35 +57,20 @@ impl Checked {
         inputs: &Schema,
         outputs: &Schema,
         names: Option<&str>,
+        by_type: bool,
     ) -> std::result::Result<Checked, String> {
         let (feed, shapes) = binding::feed(&graph, inputs)?;
-        let fixed =
-            graph.inputs.iter().filter_map(|port| port.shape.as_ref()?.first().copied()?).find(|rows| *rows > 1);
-        if let Some(rows) = fixed {
-            return Err(format!("the graph takes exactly {rows} rows a call; export it with a dynamic batch axis"));
-        }
-        let mut checked = Checked { graph, feed, shapes, bounds: vec![] };
-        let plan = checked.plan(1)?;
-        let found = checked.warm_up(&plan, 1)?;
-        checked.bounds = binding::bind(outputs, &checked.graph.outputs, &found, names)?;
-        Ok(checked)
+        check_rows(&graph)?;
+        let found = warm_up(&graph, &shapes, &graph.plan(Some(1), &shapes)?, 1)?;
+        let bounds = binding::bind(outputs, &graph.outputs, &found, names, by_type)?;
+        Ok(Checked { graph, feed, shapes, bounds })
     }
 
-    fn plan(&self, rows: usize) -> std::result::Result<Plan, String> {
-        let shapes = self.shapes.iter().map(|rest| [rows].into_iter().chain(rest.iter().copied()).collect());
-        self.graph.plan(&shapes.collect::<Vec<_>>())
-    }
-
-    /// Runs rows of zeros; returns type and shape of each output.
-    fn warm_up(&self, plan: &Plan, rows: usize) -> std::result::Result<Vec<(Kind, Vec<usize>)>, String> {
-        let zeros = self.graph.inputs.iter().zip(&self.shapes).map(|(port, rest)| {
-            let shape = [rows].into_iter().chain(rest.iter().copied()).collect();
-            Tensor::zeros(port.kind, shape)
-                .ok_or_else(|| format!("input {} is of no type that has a zero", port.shown()))
-        });
-        let found = zeros.collect::<std::result::Result<_, _>>().and_then(|zeros| plan.run(zeros));
-        let found = found.map_err(|e| format!("a row of zeros cannot be run: {e}"))?;
-        Ok(found.into_iter().map(|tensor| (tensor.values.kind(), tensor.shape)).collect())
+    /// A plan that has run once. `rows` None: for any number of rows.
+    fn plan(&self, rows: Option<usize>) -> std::result::Result<Plan, String> {
+        let plan = self.graph.plan(rows, &self.shapes)?;
+        warm_up(&self.graph, &self.shapes, &plan, rows.unwrap_or(2))?;
+        Ok(plan)
     }
 
     /// The graph has its rows fixed to one.
@@ -90,9 +79,70 @@ impl Checked {
     }
 }
 
+fn check_rows(graph: &Graph) -> std::result::Result<(), String> {
+    match graph.inputs.iter().filter_map(|port| port.shape.as_ref()?.first().copied()?).find(|rows| *rows > 1) {
+        Some(rows) => Err(format!("the graph takes exactly {rows} rows a call; export it with a dynamic batch axis")),
+        None => Ok(()),
+    }
+}
+
+/// Rows of zeros for each input.
+fn zeros(ports: &[Port], shapes: &[Vec<usize>], rows: usize) -> std::result::Result<Vec<Tensor>, String> {
+    let zeros = ports.iter().zip(shapes).map(|(port, rest)| {
+        let shape = [rows].into_iter().chain(rest.iter().copied()).collect();
+        Tensor::zeros(port.kind, shape).ok_or_else(|| format!("input {} is of no type that has a zero", port.shown()))
+    });
+    zeros.collect()
+}
+
+/// Runs rows of zeros; returns type and shape of each output.
+fn warm_up(
+    graph: &Graph,
+    shapes: &[Vec<usize>],
+    plan: &Plan,
+    rows: usize,
+) -> std::result::Result<Vec<(Kind, Vec<usize>)>, String> {
+    let found = zeros(&graph.inputs, shapes, rows).and_then(|zeros| plan.run(zeros));
+    let found = found.map_err(|e| format!("a row of zeros cannot be run: {e}"))?;
+    Ok(found.into_iter().map(|tensor| (tensor.values.kind(), tensor.shape)).collect())
+}
+
+/// An assertion that a file trips while it is loaded is the file's fault.
+fn caught<T>(load: impl FnOnce() -> std::result::Result<T, String>) -> Result<T> {
+    let loaded = std::panic::catch_unwind(std::panic::AssertUnwindSafe(load));
+    loaded.unwrap_or_else(|_| Err("the graph is inconsistent".into())).map_err(Error::invalid)
+}
+
+/// The inputs and outputs of a file, for people. It is run with a row of zeros, if the shapes of its inputs are known.
+pub fn signature(file: &[u8]) -> Result<String> {
+    caught(|| {
+        let graph = Graph::decode(file).map_err(|what| format!("the file {what}"))?;
+        check_rows(&graph)?;
+        let shape = |port: &Port| port.shape.as_ref()?.get(1..)?.iter().copied().collect::<Option<Vec<usize>>>();
+        let mut outputs: Vec<String> = graph.outputs.iter().map(|name| format!("`{name}`")).collect();
+        if let Some(shapes) = graph.inputs.iter().map(shape).collect::<Option<Vec<_>>>() {
+            let found = warm_up(&graph, &shapes, &graph.plan(Some(1), &shapes)?, 1)?;
+            for (output, (kind, shape)) in outputs.iter_mut().zip(found) {
+                let dims: Vec<_> = shape.iter().enumerate().map(|(axis, dim)| (axis > 0).then_some(*dim)).collect();
+                *output = format!("{output} {}", shown(kind, Some(&dims)));
+            }
+        }
+        if graph.inputs.is_empty() || outputs.is_empty() {
+            return Err("the graph has no inputs or no outputs".into());
+        }
+        Ok(format!("{} → {}", graph.inputs.iter().map(Port::shown).collect::<Vec<_>>().join(", "), outputs.join(", ")))
+    })
+}
+
+/// It keeps nothing of the file but its plans.
 pub struct Runner {
     name: String,
-    checked: Checked,
+    ports: Vec<Port>,
+    /// Of the graph's outputs.
+    names: Vec<String>,
+    feed: Feed,
+    shapes: Vec<Vec<usize>>,
+    bounds: Vec<Bound>,
     outputs: Vec<DataType>,
     /// Plans by batch size, the smallest first.
     plans: Vec<(usize, Plan)>,
@@ -114,25 +164,85 @@ impl Runner {
                 model.name, model.path, model.digest, graph.digest
             )));
         }
-        let what = |what| Error::invalid(format!("model `{}`: {what}", model.name));
-        let names = model.bindings.join(",");
-        let checked = Checked::new(graph, &model.inputs, &model.outputs, Some(&names)).map_err(what)?;
-        let mut sizes = vec![1, 32, model.batch_rows.max(1) as usize];
-        sizes.sort_unstable();
+        Runner::new(model, graph, false, false)
+            .map_err(|what| Error::invalid(format!("model `{}`: {what}", model.name)))
+    }
+
+    /// Loads a version of the registry for the declared columns.
+    pub fn of_version(model: &Model, file: &[u8]) -> Result<Runner> {
+        caught(|| {
+            let graph = Graph::decode(file).map_err(|what| format!("the file {what}"))?;
+            Runner::new(model, graph, true, file.len() > SMALL_FILE_BYTES)
+        })
+    }
+
+    /// Loads a file without declared columns, for [`Runner::run`] and [`Runner::outputs_of`].
+    pub fn of_learner(file: &[u8], inputs: usize) -> Result<Runner> {
+        let inputs = Schema::new(vec![Field::new("", DataType::Float32, false); inputs]);
+        let (name, provider, path, digest, outputs, bindings) = Default::default();
+        let model = Model { name, provider, path, digest, inputs, outputs, bindings, batch_rows: 1 };
+        Runner::of_version(&model, file)
+    }
+
+    fn new(model: &Model, graph: Graph, by_type: bool, is_large: bool) -> std::result::Result<Runner, String> {
+        let names = Some(model.bindings.join(",")).filter(|names| !names.is_empty());
+        let checked = Checked::new(graph, &model.inputs, &model.outputs, names.as_deref(), by_type)?;
+        let most = if checked.single() { 1 } else { model.batch_rows.max(1) as usize };
+        let mut sizes = vec![1, most.min(32), most];
         sizes.dedup();
-        sizes.retain(|size| *size <= model.batch_rows.max(1) as usize && (*size == 1 || !checked.single()));
-        let mut plans = Vec::new();
-        for size in sizes {
-            let plan = checked.plan(size).map_err(what)?;
-            checked.warm_up(&plan, size).map_err(what)?;
-            plans.push((size, plan));
-        }
+        let plans = match (is_large && most > 1).then(|| checked.plan(None)) {
+            Some(Ok(plan)) => vec![(most, plan)],
+            // Some graphs compute with their number of rows, which tract then has to know.
+            _ => sizes
+                .into_iter()
+                .map(|size| Ok((size, checked.plan(Some(size))?)))
+                .collect::<std::result::Result<_, String>>()?,
+        };
+        let Checked { graph, feed, shapes, bounds } = checked;
         let outputs = model.outputs.fields.iter().map(|field| field.ty.clone()).collect();
-        Ok(Runner { name: model.name.clone(), checked, outputs, plans })
+        Ok(Runner {
+            name: model.name.clone(),
+            ports: graph.inputs,
+            names: graph.outputs,
+            feed,
+            shapes,
+            bounds,
+            outputs,
+            plans,
+        })
+    }
+
+    /// Runs the largest batch, with zeros.
+    pub fn run_full_batch(&self) -> Result<()> {
+        let (rows, plan) = &self.plans[self.plans.len() - 1];
+        caught(|| plan.run(zeros(&self.ports, &self.shapes, *rows)?).map(drop))
+    }
+
+    /// All outputs of a graph that has one input and takes any number of rows.
+    pub fn run(&self, input: Tensor) -> Result<Vec<Tensor>> {
+        self.plans[0].1.run(vec![input]).map_err(Error::invalid)
+    }
+
+    /// Each output of the graph for one row of numbers, by its name.
+    pub fn outputs_of(&self, row: &[f64]) -> Result<Vec<(String, Vec<serde_json::Value>)>> {
+        use super::tensor::Values;
+        let column = |value: &f64| std::sync::Arc::new(arrow_array::Float64Array::from(vec![*value])) as ArrayRef;
+        let args: Vec<ArrayRef> = row.iter().map(column).collect();
+        let inputs = binding::tensors(self.feed, &self.ports, &self.shapes, &args, None, 0..1, 1)?;
+        let values = |tensor: Tensor| match tensor.values {
+            Values::Float32(values) => values.into_iter().map(Into::into).collect(),
+            Values::Float64(values) => values.into_iter().map(Into::into).collect(),
+            Values::Int32(values) => values.into_iter().map(Into::into).collect(),
+            Values::Int64(values) => values.into_iter().map(Into::into).collect(),
+            Values::Boolean(values) => values.into_iter().map(Into::into).collect(),
+            Values::Text(values) => values.into_iter().map(Into::into).collect(),
+        };
+        let outputs = self.plans[0].1.run(inputs).map_err(Error::invalid)?;
+        Ok(self.names.iter().cloned().zip(outputs.into_iter().map(values)).collect())
     }
 
     /// The declared outputs for `rows` rows of the declared inputs.
-    pub fn predict(&mut self, args: &[ArrayRef], rows: usize) -> Result<Vec<ArrayRef>> {
+    pub fn predict(&self, args: &[ArrayRef], rows: usize) -> Result<Vec<ArrayRef>> {
         let valid = binding::complete(args);
         let mut columns = self.outputs.iter().map(Column::new).collect::<Result<Vec<_>>>()?;
         let mut widths = vec![1; columns.len()];
@@ -143,9 +253,8 @@ impl Runner {
                 self.plans.iter().find(|(size, _)| *size >= left).unwrap_or(&self.plans[self.plans.len() - 1]);
             let to = from + left.min(*size);
             let size = if plan.takes_any_rows() { to - from } else { *size };
-            let Checked { graph, feed, shapes, bounds } = &self.checked;
-            let name = &self.name;
-            let inputs = binding::tensors(*feed, &graph.inputs, shapes, args, valid.as_ref(), from..to, size)
+            let Runner { name, ports, names, feed, shapes, bounds, .. } = self;
+            let inputs = binding::tensors(*feed, ports, shapes, args, valid.as_ref(), from..to, size)
                 .map_err(|e| Error::new(e.code, format!("model `{name}`: {e}")))?;
             let found = plan.run(inputs).invalid(|| format!("model `{name}`"))?;
             for ((column, bound), width) in columns.iter_mut().zip(bounds).zip(&mut widths) {
@@ -155,7 +264,7 @@ impl Runner {
                         Code::Invalid,
                         format!(
                             "model `{name}`: output `{}` has shape {:?} for {size} rows",
-                            graph.outputs[bound.output], tensor.shape
+                            names[bound.output], tensor.shape
                         ),
                     ));
                 }

@@ -92,7 +92,7 @@ macro_rules! cast {
 }
 
 impl Values {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match self {
             Values::Float32(values) => values.len(),
             Values::Float64(values) => values.len(),

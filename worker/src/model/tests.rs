@@ -84,8 +84,12 @@ fn write(nodes: Vec<Node>, inputs: Vec<onnx::Value>, outputs: &[&str]) -> tempfi
         initializer: vec![],
     };
     let opset = |domain: &str, version| Opset { domain: domain.into(), version };
-    let model =
-        onnx::Model { ir_version: 8, opset_import: vec![opset("", 13), opset("ai.onnx.ml", 1)], graph: Some(graph) };
+    let model = onnx::Model {
+        ir_version: 8,
+        opset_import: vec![opset("", 13), opset("ai.onnx.ml", 1)],
+        graph: Some(graph),
+        producer_name: String::new(),
+    };
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
     std::fs::write(file.path(), model.encode_to_vec()).expect("written");
     file
@@ -189,7 +193,7 @@ fn an_array_column_is_checked_row_by_row() {
     let (inputs, outputs) = (schema(&[("x", array(DataType::Float32))]), schema(&[("label", DataType::Int64)]));
     let model = inspect(file.path(), &inputs, &outputs, &BTreeMap::new()).expect("accepted");
     assert_eq!(model.bindings, ["label"]);
-    let mut runner = Runner::load(&model).expect("loaded");
+    let runner = Runner::load(&model).expect("loaded");
     let rows = |rows: Vec<Vec<Option<f32>>>| -> ArrayRef {
         Arc::new(ListArray::from_iter_primitive::<Float32Type, _, _>(rows.into_iter().map(Some)))
     };

@@ -16,7 +16,10 @@ pub struct Engine {
     onnx: tract_onnx::Onnx,
 }
 
-pub struct Plan(Arc<TypedRunnableModel>);
+pub struct Plan {
+    model: Arc<TypedRunnableModel>,
+    pub takes_any_rows: bool,
+}
 
 impl Engine {
     /// `graph`: what `bytes` hold, for messages.
@@ -30,14 +33,26 @@ impl Engine {
         Ok(Engine { proto, onnx })
     }
 
-    /// A plan for inputs of exactly these types and shapes.
-    pub fn plan(&self, kinds: &[Kind], shapes: &[Vec<usize>]) -> std::result::Result<Plan, String> {
+    /// A plan for this many rows, or for any number, of inputs with these types and these shapes behind the row axis.
+    pub fn plan(
+        &self,
+        kinds: &[Kind],
+        rows: Option<usize>,
+        shapes: &[Vec<usize>],
+    ) -> std::result::Result<Plan, String> {
         let build = || -> TractResult<Plan> {
             let mut model = self.onnx.parse(&self.proto, None)?.model;
+            let first = rows.map_or_else(|| model.symbols.sym("rows").to_dim(), |rows| rows.to_dim());
             for (i, (shape, kind)) in shapes.iter().zip(kinds).enumerate() {
+                let shape: TVec<TDim> =
+                    [first.clone()].into_iter().chain(shape.iter().map(|dim| dim.to_dim())).collect();
                 model.set_input_fact(i, InferenceFact::dt_shape(datum_type(*kind)?, shape))?;
             }
-            Ok(Plan(model.into_optimized()?.into_runnable()?))
+            if rows.is_none() {
+                // The file has a name of its own for the number of rows.
+                (0..model.outputs.len()).try_for_each(|i| model.set_output_fact(i, InferenceFact::default()))?;
+            }
+            Ok(Plan { model: model.into_optimized()?.into_runnable()?, takes_any_rows: rows.is_none() })
         };
         // A malformed graph may trip an assertion inside the library; at plan time that is the file's fault.
         std::panic::catch_unwind(std::panic::AssertUnwindSafe(build))
@@ -57,10 +72,11 @@ impl Plan {
     pub fn run(&self, inputs: Vec<Plain>) -> std::result::Result<Vec<Plain>, String> {
         let run = || -> TractResult<Vec<Plain>> {
             let inputs = inputs.into_iter().map(|input| Ok(to_tract(input)?.into_tvalue()));
-            let found = self.0.run(inputs.collect::<TractResult<TVec<TValue>>>()?)?;
+            let found = self.model.run(inputs.collect::<TractResult<TVec<TValue>>>()?)?;
             found.iter().map(|tensor| from_tract(tensor)).collect()
         };
-        run().map_err(|e| e.root_cause().to_string())
+        let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(run));
+        ran.map_err(|_| "the graph cannot compute these values".to_string())?.map_err(|e| e.root_cause().to_string())
     }
 }
 

@@ -1,10 +1,15 @@
 //! Tree ensembles (`TreeEnsembleClassifier`, `TreeEnsembleRegressor`) as flat arrays, with onnxruntime's arithmetic:
 //! comparisons and sums in 32-bit floats, trees in order. Labels are derived from the scores.
 
+mod flat;
+
 use super::onnx;
 use super::rows::{Columns, RowOp};
 use super::tensor::{Kind as TensorKind, Tensor, Values};
+use flat::Flat;
 use std::collections::HashMap;
+
+const BLOCK_ROWS: usize = 128;
 
 #[derive(Debug, Clone, Copy)]
 enum Mode {
@@ -58,6 +63,8 @@ pub struct Trees {
     /// Scores summed per row: classes or targets; 1 for a binary classifier whose weights are all of one class.
     scores: usize,
     output: Kind,
+    /// None: the trees compare for equality.
+    flat: Option<Flat>,
 }
 
 #[derive(Debug)]
@@ -104,6 +111,7 @@ impl Trees {
             base: node.floats("base_values").to_vec(),
             scores: 0,
             output: Kind::Regressor,
+            flat: None,
         };
         let weights = node.floats(&leaf("weights"));
         if classifier {
@@ -139,6 +147,7 @@ impl Trees {
             leaves.entry((leaf_trees[i], leaf_nodes[i])).or_default().push((id as u32, weights[i]));
         }
         trees.parse_nodes(node, &leaves)?;
+        trees.flat = Flat::new(&trees.nodes, &trees.roots);
         Ok(trees)
     }
 
@@ -204,11 +213,11 @@ impl Trees {
         Ok(())
     }
 
-    /// The weights of the leaf that `row` reaches.
-    #[inline]
-    fn leaf(&self, root: u32, row: &[f32]) -> &[(u32, f32)] {
-        let mut node = &self.nodes[root as usize];
+    /// The leaf that `row` reaches.
+    fn leaf(&self, root: u32, row: &[f32]) -> u32 {
+        let mut at = root;
         loop {
+            let node = &self.nodes[at as usize];
             let x = row[node.feature as usize];
             let yes = match node.mode {
                 Mode::Leq => x <= node.value,
@@ -217,35 +226,49 @@ impl Trees {
                 Mode::Gt => x > node.value,
                 Mode::Eq => x == node.value,
                 Mode::Neq => x != node.value,
-                Mode::Leaf => return &self.weights[node.yes as usize..node.no as usize],
+                Mode::Leaf => return at,
             } || (node.nan_is_yes && x.is_nan());
-            node = &self.nodes[if yes { node.yes } else { node.no } as usize];
+            at = if yes { node.yes } else { node.no };
         }
     }
 
-    fn scores(&self, row: &[f32], scores: &mut [f32]) {
-        scores.fill(match self.aggregate {
+    /// The scores of all rows, one row after the other. Rows pass each tree in blocks, which stay in the cache with it.
+    fn scores(&self, input: &[f32], columns: usize) -> Vec<f32> {
+        let none = match self.aggregate {
             Aggregate::Sum | Aggregate::Average => 0.0,
             Aggregate::Min => f32::INFINITY,
             Aggregate::Max => f32::NEG_INFINITY,
-        });
-        for root in &self.roots {
-            for (class, weight) in self.leaf(*root, row) {
-                let score = &mut scores[*class as usize];
-                match self.aggregate {
-                    Aggregate::Sum | Aggregate::Average => *score += weight,
-                    Aggregate::Min => *score = score.min(*weight),
-                    Aggregate::Max => *score = score.max(*weight),
+        };
+        let mut all = vec![none; input.len() / columns * self.scores];
+        for (rows, scores) in input.chunks(BLOCK_ROWS * columns).zip(all.chunks_mut(BLOCK_ROWS * self.scores)) {
+            let flat = self.flat.as_ref().filter(|_| !rows.iter().any(|value| value.is_nan()));
+            let leaves = &mut [0; BLOCK_ROWS][..rows.len() / columns];
+            for (tree, root) in self.roots.iter().enumerate() {
+                let walked = flat.map_or(0, |flat| flat.walk(tree, *root, rows, columns, leaves));
+                for (leaf, row) in leaves[walked..].iter_mut().zip(rows[walked * columns..].chunks_exact(columns)) {
+                    *leaf = self.leaf(*root, row);
+                }
+                for (row, leaf) in leaves.iter().enumerate() {
+                    let leaf = &self.nodes[*leaf as usize];
+                    for (class, weight) in &self.weights[leaf.yes as usize..leaf.no as usize] {
+                        let score = &mut scores[row * self.scores + *class as usize];
+                        match self.aggregate {
+                            Aggregate::Sum | Aggregate::Average => *score += weight,
+                            Aggregate::Min => *score = score.min(*weight),
+                            Aggregate::Max => *score = score.max(*weight),
+                        }
+                    }
                 }
             }
         }
-        for score in scores.iter_mut() {
+        for score in &mut all {
             if self.aggregate == Aggregate::Average {
                 *score /= self.roots.len() as f32;
             } else if score.is_infinite() {
                 *score = 0.0; // no leaf said anything about this target
             }
         }
+        all
     }
 
     fn transform(&self, scores: &mut [f32]) {
@@ -306,12 +329,10 @@ impl RowOp for Trees {
             return Err(format!("reads {} features, the input has {columns}", self.features));
         }
         let input = input.values.float32().ok_or("takes numbers, found text")?;
-        let mut scores = vec![0f32; self.scores];
         let width = if let Kind::Classifier { classes, .. } = self.output { classes } else { self.scores };
         let mut out = Vec::with_capacity(rows * width);
         let mut winners = Vec::with_capacity(rows);
-        for row in input.chunks_exact(columns) {
-            self.scores(row, &mut scores);
+        for scores in self.scores(&input, columns).chunks_exact_mut(self.scores) {
             match self.output {
                 Kind::Classifier { classes: 2, all_positive, .. } if self.scores == 1 => {
                     let (winner, both) = self.binary(scores[0], all_positive);
@@ -319,7 +340,7 @@ impl RowOp for Trees {
                     out.extend(both);
                 }
                 _ => {
-                    self.add_base(&mut scores);
+                    self.add_base(scores);
                     let mut winner = 0;
                     for (class, score) in scores.iter().enumerate() {
                         if *score > scores[winner] {
@@ -327,8 +348,8 @@ impl RowOp for Trees {
                         }
                     }
                     winners.push(winner);
-                    self.transform(&mut scores);
-                    out.extend(&scores);
+                    self.transform(scores);
+                    out.extend(&*scores);
                 }
             }
         }

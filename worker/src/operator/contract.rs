@@ -1,12 +1,15 @@
 //! How a task calls an operator, and how the operator sends rows.
 
 use super::state::AnyState;
+use crate::connector::Published;
 use crate::error::{Context, Result};
+use crate::metrics::OperatorMetrics;
 use crate::state::Store;
 use crate::time::Pause;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::Contents;
+use ef_proto::ids::Epoch;
 use ef_proto::plan::Output;
 use ef_proto::rpc::LateRow;
 use std::sync::Arc;
@@ -59,6 +62,17 @@ impl Untimely {
         self.late_rows += rows;
         self.first_late.get_or_insert(LateRow { window_end_ms, event_time_ms });
     }
+}
+
+/// The part of an operator that publishes something when a checkpoint is complete, as a sink does.
+pub trait Publishes {
+    /// Called at each snapshot, also after the end of the input. Returns the operator's blob.
+    fn stage(&mut self, epoch: Epoch) -> Vec<u8>;
+
+    /// The checkpoint is recorded: what was staged up to it is to be published, at once or soon.
+    fn commit(&mut self, epoch: Epoch);
+
+    fn published(&mut self) -> Result<Published>;
 }
 
 /// One operator's subtask.
@@ -131,6 +145,18 @@ pub trait Operator: Send {
         state.write(store)?;
         Ok(VERSION_BLOB.to_vec())
     }
+
+    /// Called after the snapshot at each barrier: the rows that follow belong to this generation of the job's models.
+    fn on_generation(&mut self, _generation: u32) -> Result<()> {
+        Ok(())
+    }
+
+    fn publisher(&mut self) -> Option<&mut dyn Publishes> {
+        None
+    }
+
+    /// Sets the counters that only this kind of operator has.
+    fn count(&self, _metrics: &OperatorMetrics) {}
 
     /// Called once at the start: the restored store (empty at a fresh start), and the blobs of all old subtasks of
     /// this operator, even after a rescale.

@@ -12,16 +12,20 @@ use std::ops::Range;
 
 pub mod accumulate;
 mod batches;
+pub mod bins;
 pub mod calc;
+mod change;
 mod contract;
 pub mod first_row;
 pub mod group_aggregate;
 mod group_set;
+pub mod guard;
 mod inherited;
 pub mod interval_join;
 pub mod join;
 mod keyed;
 mod late_search;
+pub mod learn;
 pub mod lookup_join;
 #[cfg(test)]
 mod map_store;
@@ -29,10 +33,12 @@ pub mod over;
 pub mod pattern;
 pub mod predict;
 mod row_format;
+pub mod score;
 pub mod session;
 pub mod shared_join;
 mod state;
 mod store_keys;
+mod tallies;
 pub mod temporal_join;
 #[cfg(test)]
 pub mod testing;
@@ -43,14 +49,16 @@ pub mod window_assign;
 pub mod window_join;
 pub mod window_top_n;
 
-pub use contract::{Emit, Operator, Scope, Untimely};
+pub use contract::{Emit, Operator, Publishes, Scope, Untimely};
 pub use inherited::Inherited;
 
 use calc::Calc;
+use change::Change;
 use first_row::FirstRow;
 use group_aggregate::GroupAggregate;
 use interval_join::IntervalJoin;
 use join::Join;
+use learn::Learn;
 use over::{ByValue, Over};
 use pattern::Match;
 use predict::Predict;
@@ -85,6 +93,9 @@ pub fn build(
         }
         OperatorKind::Match(_) if !Feature::Patterns.is_built() => return Err(Feature::Patterns.missing()),
         OperatorKind::Predict(_) if !Feature::Trees.is_built() => return Err(Feature::Trees.missing()),
+        OperatorKind::Learn(_) | OperatorKind::Change(_) if !Feature::Learning.is_built() => {
+            return Err(Feature::Learning.missing());
+        }
         OperatorKind::Calc(spec) => Box::new(Calc::new(spec, input(0)?, output)?),
         OperatorKind::WindowAssign(spec) => Box::new(WindowAssign::new(spec, input(0)?, output)?),
         OperatorKind::WindowAggregate(spec) if matches!(spec.window, Window::Session { .. }) => {
@@ -124,6 +135,11 @@ pub fn build(
         }
         OperatorKind::Unnest(spec) => Box::new(Unnest::new(spec, input(0)?, output)?),
         OperatorKind::Predict(spec) => Box::new(Predict::new(spec, input(0)?, output)?),
+        OperatorKind::Learn(spec) => Box::new(Learn::new(spec, None, (input(0)?, output), max_parallelism)?),
+        OperatorKind::Change(spec) => Box::new(Change::new(spec, input(0)?, output, max_parallelism)?),
+        OperatorKind::Score(_) | OperatorKind::Bins(_) | OperatorKind::Guard(_) => {
+            return Err(Error::new(Code::Internal, "an operator that uses the registry is built with its versions"));
+        }
         // Created by `LookupJoin::new`, which also gets the lookup.
         OperatorKind::LookupJoin(_) => {
             return Err(Error::new(Code::Internal, "a lookup join is built with its connector"));

@@ -2,14 +2,15 @@
 
 use super::{Operator, Scope};
 use crate::error::{Error, Result};
-use crate::model::Runner;
+use crate::model::{Runner, shared};
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
+use std::sync::Arc;
 
 pub struct Predict {
-    runner: Runner,
+    runner: Arc<Runner>,
     args: Vec<usize>,
     schema: SchemaRef,
 }
@@ -24,7 +25,8 @@ impl Predict {
                 input.len()
             )));
         }
-        Ok(Predict { runner: Runner::load(&spec.model)?, args: spec.args.clone(), schema: output.to_arrow() })
+        let runner = shared::find_or(&spec.model, || Runner::load(&spec.model))?;
+        Ok(Predict { runner, args: spec.args.clone(), schema: output.to_arrow() })
     }
 }
 

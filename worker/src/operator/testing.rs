@@ -358,7 +358,7 @@ pub fn naive(of: &Aggregate, rows: &[&Vec<Value>]) -> Value {
             Value::Float(if matches!(of.function, F::StddevPop | F::StddevSamp) { variance.sqrt() } else { variance })
         }
         F::BitmapBuild => numbers(&values.iter().map(|v| number(v) as i64 as u32).collect()),
-        F::Count | F::ArrayAgg | F::Collect | F::Own | F::BitmapOr | F::BitmapAnd | F::BitmapXor => {
+        F::Count | F::ArrayAgg | F::Collect | F::Own | F::MlCounts | F::BitmapOr | F::BitmapAnd | F::BitmapXor => {
             unreachable!("made above, or tested by itself")
         }
     }

@@ -70,7 +70,7 @@ impl GatedTask {
                     answered.aborted(epoch);
                     self.control(&Control::Abort(epoch))?;
                 }
-                Received::Control(Control::Trigger(epoch)) => answered.triggered = epoch,
+                Received::Control(Control::Trigger(epoch, _)) => answered.triggered = epoch,
                 Received::Control(message) => self.control(&message)?,
                 Received::Failed(error) => return Err(failed(self.root.subtask, &self.root.name, error)),
                 Received::Timeout => {}
@@ -148,6 +148,7 @@ impl GatedTask {
             }
             Frame::Barrier(barrier) => {
                 answered.completed = answered.completed.max(barrier.completed);
+                answered.arrived = answered.arrived.max((barrier.epoch, barrier.generation));
                 checkpoint_passed(barrier.epoch.0, Counter::StartDelay);
                 let step = alignment.on_barrier(channel, barrier.epoch);
                 return self.aligned(step, now_ms, answered);
@@ -177,7 +178,9 @@ impl GatedTask {
         let Step::Snapshot(epoch) = step else { return Ok(()) };
         checkpoint_passed(epoch.0, Counter::Alignment);
         let mut nodes = Vec::new();
-        self.root.on_barrier(Barrier { epoch, completed: answered.completed }, now_ms, &mut nodes)?;
+        // A newer barrier overtakes, so the aligned one is the newest.
+        let barrier = Barrier { epoch, completed: answered.completed, generation: answered.arrived.1 };
+        self.root.on_barrier(barrier, now_ms, &mut nodes)?;
         checkpoint_passed(epoch.0, Counter::Snapshot);
         answered.snapshotted = epoch;
         send(&self.events, TaskEvent::Snapshot { epoch, nodes })

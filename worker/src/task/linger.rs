@@ -15,6 +15,8 @@ pub(super) struct Answered {
     pub triggered: Epoch,
     pub snapshotted: Epoch,
     pub completed: Epoch,
+    /// The newest barrier that has arrived, and its generation of models.
+    pub arrived: (Epoch, u32),
 }
 
 impl Answered {
@@ -40,7 +42,7 @@ pub(super) fn control(node: &mut Node, message: &Control, events: &Events) -> Ru
             node.uploaded(*sequence, files.clone());
         }
         // Listed, so that the compiler reports new messages here. These are for the task, not for its operators.
-        Control::Uploaded { .. } | Control::Trigger(_) | Control::Stop { .. } | Control::Cancel => {}
+        Control::Uploaded { .. } | Control::Trigger(..) | Control::Stop { .. } | Control::Cancel => {}
     }
     Ok(())
 }
@@ -96,7 +98,7 @@ pub(super) fn linger(gate: &Gate<Control>, mut answered: Answered, act: &mut dyn
         }
         let step = match gate.receive(&|_| true, LINGER) {
             Received::Control(Control::Cancel) => return Exit::Cancelled,
-            Received::Control(Control::Trigger(epoch)) => {
+            Received::Control(Control::Trigger(epoch, _)) => {
                 answered.triggered = epoch;
                 Ok(())
             }

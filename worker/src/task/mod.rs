@@ -31,7 +31,8 @@ pub type Clock = Arc<dyn Fn() -> i64 + Send + Sync>;
 #[derive(Clone, Debug)]
 pub enum Control {
     /// A checkpoint starts: sources send its barrier, and tasks whose inputs have ended make a snapshot at once.
-    Trigger(Epoch),
+    /// The number is the generation of models for the rows behind the barrier.
+    Trigger(Epoch, u32),
     /// The epoch is recorded: sinks publish, and stores may reuse its files.
     Complete(Epoch),
     Abort(Epoch),

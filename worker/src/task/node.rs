@@ -8,7 +8,7 @@ use crate::error::{Code, Error, Result};
 use crate::exchange::Gate;
 use crate::frame::{Barrier, END_OF_TIME};
 use crate::metrics::OperatorMetrics;
-use crate::operator::{Operator, Scope, Untimely};
+use crate::operator::{Operator, Publishes, Scope, Untimely};
 use crate::state::{Kind, Store};
 use arrow_array::RecordBatch;
 use ef_proto::checkpoint::{Contents, StateFile};
@@ -199,6 +199,7 @@ impl Node {
         self.call(now_ms, |operator, scope| operator.before_barrier(scope))?;
         let snapshot = self.snapshot(barrier.epoch).map_err(|e| self.sink_failed(e))?;
         into.push(snapshot);
+        self.call(now_ms, |operator, _| operator.on_generation(barrier.generation))?;
         self.outputs.barrier(barrier, into)
     }
 
@@ -218,10 +219,18 @@ impl Node {
                 (blob, staged)
             }
         };
+        let blob = self.publisher().map_or(blob, |publisher| publisher.stage(epoch));
         if let Some(staged) = &staged {
             self.unconfirmed.push_back((epoch, staged.sequence));
         }
         Ok(NodeSnapshot { subtask: self.subtask, blob, staged, contents: self.contents() })
+    }
+
+    fn publisher(&mut self) -> Option<&mut dyn Publishes> {
+        match &mut self.body {
+            Body::Operator(operator) => operator.publisher(),
+            Body::Sink(_) => None,
+        }
     }
 
     fn contents(&self) -> Option<Contents> {
@@ -249,6 +258,10 @@ impl Node {
     /// `epoch` is recorded: a sink publishes everything up to it, at once or soon.
     pub fn complete(&mut self, epoch: Epoch) -> Run {
         self.confirm(epoch);
+        if let Some(publisher) = self.publisher() {
+            publisher.commit(epoch);
+            self.to_publish = self.to_publish.max(Some(epoch));
+        }
         let Body::Sink(sink) = &mut self.body else { return Ok(()) };
         sink.commit(&CommitPermit::for_recorded(epoch)).map_err(|e| failed(self.subtask, &self.name, e))?;
         self.to_publish = self.to_publish.max(Some(epoch));
@@ -258,10 +271,19 @@ impl Node {
 
     /// The epoch up to which a sink has published, if it has reached the requested one since the last call.
     pub fn published(&mut self) -> Run<Option<Epoch>> {
-        let (Some(wanted), Body::Sink(sink)) = (self.to_publish, &mut self.body) else { return Ok(None) };
-        let published = sink.published();
-        // The last rows may be sent long after the task has ended.
-        count_written(sink.as_ref(), &self.outputs.metrics);
+        let Some(wanted) = self.to_publish else { return Ok(None) };
+        let published = match &mut self.body {
+            Body::Sink(sink) => {
+                let published = sink.published();
+                // The last rows may be sent long after the task has ended.
+                count_written(sink.as_ref(), &self.outputs.metrics);
+                published
+            }
+            Body::Operator(operator) => match operator.publisher() {
+                Some(publisher) => publisher.published(),
+                None => return Ok(None),
+            },
+        };
         match published.map_err(|e| failed(self.subtask, &self.name, e))? {
             Published::UpTo(epoch) if epoch < wanted => Ok(None),
             Published::UpTo(_) | Published::All => Ok(self.to_publish.take()),
@@ -375,6 +397,7 @@ fn count_written(sink: &dyn Sink, metrics: &OperatorMetrics) {
 }
 
 fn count_dropped(operator: &dyn Operator, metrics: &OperatorMetrics) {
+    operator.count(metrics);
     let Untimely { late_rows, first_late, null_time_rows } = operator.untimely();
     metrics.set(Counter::LateRows, late_rows);
     metrics.set(Counter::NullTimeRows, null_time_rows);

@@ -216,13 +216,13 @@ impl SourceTask {
     }
 
     fn control(&mut self, message: Control, answered: &mut Answered) -> Run {
-        if let Control::Trigger(epoch) = message {
+        if let Control::Trigger(epoch, generation) = message {
             answered.triggered = epoch;
             answered.snapshotted = epoch;
             checkpoint_passed(epoch.0, Counter::StartDelay);
             let snapshot = snapshot(self.subtask, self.source.as_mut(), &self.event_time, epoch);
             let mut nodes = vec![snapshot.map_err(|e| self.fail(e))?];
-            self.outputs.barrier(Barrier { epoch, completed: answered.completed }, &mut nodes)?;
+            self.outputs.barrier(Barrier { epoch, completed: answered.completed, generation }, &mut nodes)?;
             checkpoint_passed(epoch.0, Counter::Snapshot);
             return send(&self.events, TaskEvent::Snapshot { epoch, nodes });
         }

@@ -28,6 +28,7 @@ mod login;
 mod logs;
 #[cfg(not(feature = "embedded"))]
 mod missing;
+mod model;
 mod replace;
 mod rescale;
 mod revoke;
@@ -144,6 +145,9 @@ enum Remote {
     /// Create, list, describe or dispose of savepoints
     #[command(visible_alias = "sp")]
     Savepoint(savepoint::Args),
+    /// Register versions of models, and promote, roll out or take back one
+    #[command(visible_alias = "models")]
+    Model(model::Args),
     /// Change how many parallel subtasks a running job has
     Rescale(rescale::Args),
     /// End a job in order, after a last checkpoint, with a savepoint if asked for
@@ -174,6 +178,7 @@ impl Remote {
             Remote::Get(_) | Remote::Describe(_) | Remote::Events(_) | Remote::Logs(_) | Remote::Top(_) => false,
             Remote::Audit(_) => false,
             Remote::Savepoint(args) => args.changes(),
+            Remote::Model(args) => args.changes(),
             Remote::Token(args) => args.changes(),
             Remote::Ca(args) => args.changes(),
             Remote::Submit(_) | Remote::Checkpoint(_) | Remote::Rescale(_) | Remote::Stop(_) | Remote::Cancel(_) => {
@@ -196,6 +201,7 @@ impl Remote {
             Remote::Top(args) => top::run(args, session).await,
             Remote::Checkpoint(args) => checkpoint::run(args, session).await,
             Remote::Savepoint(args) => savepoint::run(args, session).await,
+            Remote::Model(args) => model::run(args, session).await,
             Remote::Rescale(args) => rescale::run(args, session).await,
             Remote::Stop(args) => stop::run(args, session).await,
             Remote::Cancel(args) => cancel::run(args, session).await,

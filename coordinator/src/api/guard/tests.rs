@@ -128,7 +128,8 @@ async fn each_caller_reaches_what_its_role_may_and_nothing_else() {
             "Enrol" => "xxxx.xx---",
             "WhoAmI" => ".xxx.xx---",
             "Session" => ".....x.---",
-            "CordonWorker" | "DrainWorker" => "..xx...---",
+            "Follow" | "Fetch" => "......x---",
+            "CordonWorker" | "DrainWorker" | "Register" | "ChangeModel" | "Pull" => "..xx...---",
             "Explain" | "Submit" | "StopJob" | "CancelJob" | "RescaleJob" | "TriggerCheckpoint" | "CreateSavepoint"
             | "DisposeSavepoint" => "..xx...---",
             "CreateToken" | "ListTokens" | "RevokeToken" | "ListMembers" | "RevokeMember" | "ReplaceRoot" | "Audit"

@@ -150,6 +150,7 @@ fn figures() -> Figures {
         ],
         workers: vec![worker("w1", "cloud", "READY"), worker("w2", "cloud", "READY"), worker("w3", "gateway", "LOST")],
         process: Process { resident_bytes: Some(1 << 20), cpu_seconds: Some(0.5), threads: None, open_files: Some(9) },
+        models: Default::default(),
     }
 }
 

@@ -36,6 +36,7 @@ impl Core {
                 Action::Ignore(event) => self.ignored(job, &event),
             }
         }
+        self.mend_switch(job, now);
     }
 
     /// Replaces ids of operators in a message by their names, which contain the names of tables.
@@ -62,7 +63,7 @@ impl Core {
         }
         let savepoints = std::mem::take(&mut run.savepoints);
         let phase = CheckpointPhase::AwaitsEpoch;
-        let in_flight = InFlight { epoch, cause, triggered_at_ms: now, savepoints, phase };
+        let in_flight = InFlight { epoch, cause, triggered_at_ms: now, savepoints, phase, models: Default::default() };
         run.remember(in_flight.view(now, None));
         run.in_flight = Some(in_flight);
         let Some(meta) = self.meta.jobs.get(job) else { return };
@@ -85,12 +86,16 @@ impl Core {
     /// Triggers the checkpoint at the workers once the log has reserved its epoch: no later leader gives that out again.
     pub(super) fn release_trigger(&mut self, job: &JobId) {
         let Some(reserved) = self.meta.jobs.get(job).map(|job| job.reserved) else { return };
-        let Some(in_flight) = self.runs.get_mut(job).and_then(|run| run.in_flight.as_mut()) else { return };
-        let epoch = in_flight.epoch;
-        if matches!(in_flight.phase, CheckpointPhase::AwaitsEpoch) && epoch <= reserved {
-            in_flight.phase = CheckpointPhase::Collects;
-            self.broadcast(job, &rpc::Command::Trigger { epoch });
+        let is_due = |it: &InFlight| matches!(it.phase, CheckpointPhase::AwaitsEpoch) && it.epoch <= reserved;
+        // After a switch that has failed, regions are about to start again.
+        if !self.runs.get(job).is_some_and(|run| !run.switch.is_torn && run.in_flight.as_ref().is_some_and(is_due)) {
+            return;
         }
+        let models = self.models_of_barrier(job);
+        let Some(in_flight) = self.runs.get_mut(job).and_then(|run| run.in_flight.as_mut()) else { return };
+        (in_flight.phase, in_flight.models) = (CheckpointPhase::Collects, models);
+        let trigger = in_flight.trigger();
+        self.broadcast(job, &trigger);
     }
 
     pub(super) fn request_checkpoint(&mut self, job: &JobId, now: u64) {
@@ -116,6 +121,7 @@ impl Core {
             terminal,
             max_parallelism: run.plan.max_parallelism,
             operators: operators.into_values().collect(),
+            models: run.in_flight.as_ref().map(|in_flight| in_flight.models.clone()).unwrap_or_default(),
         });
         if let Some(in_flight) = run.in_flight.as_mut().filter(|in_flight| in_flight.epoch == epoch) {
             in_flight.phase = CheckpointPhase::Stores(manifest.clone());
@@ -146,6 +152,7 @@ impl Core {
             completed_at_ms: now,
             bytes: manifest.files().map(|file| file.bytes).sum(),
             new_bytes,
+            generation: manifest.models.generation,
         };
         // Proposed before `Complete`, which ends the trial of a text.
         self.note_left(job, now);
@@ -184,12 +191,16 @@ impl Core {
         if proceeds {
             self.propose(Command::Proceed { job: job.clone(), at_ms: now, epoch });
         }
+        self.steer(job, now);
+        self.tell_models_of(job);
     }
 
     fn aborted(&mut self, job: &JobId, epoch: Epoch, reason: String, now: u64) {
         self.broadcast(job, &rpc::Command::Abort { epoch });
         let Some(run) = self.runs.get_mut(job) else { return };
+        let switched = self.meta.jobs.get(job).is_some_and(|job| run.switches(job));
         let Some(in_flight) = run.in_flight.take_if(|in_flight| in_flight.epoch == epoch) else { return };
+        run.switch.is_torn |= switched;
         run.failed += 1;
         run.remember(in_flight.view(now, Some(Err(reason.clone()))));
         let gives_up = run.change == ChangePhase::AwaitsCheckpoint(epoch);

@@ -54,6 +54,7 @@ impl Core {
                 self.welcome_all();
             }
         }
+        self.tell_models_of(job);
         self.savepoints_of_ended(job, now);
         // Other jobs may use the slots.
         self.schedule(now);

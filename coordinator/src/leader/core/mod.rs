@@ -13,6 +13,7 @@ mod claims;
 mod ending;
 mod losses;
 mod measure;
+mod models;
 mod orders;
 mod parts;
 mod pending;
@@ -299,6 +300,7 @@ pub struct Core {
     runs: BTreeMap<JobId, Run>,
     workers: Workers,
     sites: Sites,
+    watcher: models::Watcher,
     /// The caller of the present request; between two requests the process itself.
     caller: Arc<Caller>,
     proposals: u64,
@@ -340,6 +342,7 @@ impl Core {
             runs: BTreeMap::new(),
             workers: Workers::default(),
             sites: Sites::default(),
+            watcher: models::Watcher::default(),
             caller: Arc::new(Caller::local("the coordinator")),
             proposals: 0,
             replies: HashMap::new(),
@@ -424,6 +427,10 @@ impl Core {
             self.meta.jobs.values().filter(|job| !job.state.has_ended()).map(|job| job.id.clone()).collect();
         for job in jobs {
             self.adopt(&job, now);
+            // The leader before may have sent a barrier with the next generation of models.
+            let switched = self.meta.jobs.get(&job).is_some_and(|job| job.scoring.next.is_some());
+            self.runs.entry(job.clone()).and_modify(|run| run.switch.is_torn = switched);
+            self.mend_switch(&job, now);
         }
         self.adopt_savepoints(now);
         let ended = self.meta.jobs.values().filter(|job| job.state.has_ended());
@@ -463,6 +470,7 @@ impl Core {
             self.region_failed(job, number, cause, now);
         }
         self.step_machine(job, ef_proto::machine::checkpoint::Event::Tick, now);
+        self.steer(job, now);
         self.end_publishing(job, now);
         self.end_trial(job, now);
         self.end_with_sites(job, now);
@@ -518,6 +526,9 @@ impl Core {
             Command::Cancel { job, .. } => self.ended(&job, now),
             Command::Reserve { job, .. } => self.release_trigger(&job),
             Command::Complete { job, checkpoint, .. } => self.recorded(&job, checkpoint.epoch, now),
+            Command::Assign { job, assigned, .. } if Feature::Learning.is_built() => {
+                self.assigned(&job, &assigned, now)
+            }
             Command::Retire { job, .. } => self.sweep_soon(&job),
             Command::Stop { job, stopping, .. } => self.stop(&job, stopping, now),
             Command::Rescale { job, .. } | Command::Move { job, .. } | Command::Hold { job, .. } => {
@@ -543,6 +554,7 @@ impl Core {
                 self.tell_workers_of_sites();
             }
             Command::Cordon { .. }
+            | Command::Assign { .. }
             | Command::TermsAbove(_)
             | Command::WorkerTiers(_)
             | Command::Note { .. }

@@ -30,7 +30,7 @@ impl Core {
         jobs.sort();
         let mut views: Option<Vec<WorkerView>> = None;
         for (_, job) in jobs {
-            if !self.may_deploy(&job, now) {
+            if !self.may_deploy(&job, now) || !self.has_models(&job, now) {
                 continue;
             }
             let views = views.get_or_insert_with(|| self.worker_views(None));
@@ -95,7 +95,7 @@ impl Core {
     }
 
     /// Writes the reason why a job does not run to its events, once for each reason.
-    fn pend(&mut self, job: &JobId, reason: String, now: u64) {
+    pub(super) fn pend(&mut self, job: &JobId, reason: String, now: u64) {
         let known = self.meta.jobs.get(job).is_none_or(|job| {
             (job.state == JobState::Pending && job.reason == reason) || job.state == JobState::Stopping
         });
@@ -135,6 +135,7 @@ impl Core {
         let Some(meta) = self.meta.jobs.get(job) else { return };
         let Some(deployed) = meta.regions.get(&number) else { return };
         let stop = self.stop_order(job);
+        let registry = self.runs.get(job).map(|run| self.registry(meta, run)).unwrap_or_default();
         let Some(run) = self.runs.get_mut(job) else { return };
         let Some(known) = self.workers.known.get(worker).filter(|known| known.session.is_some()) else { return };
         let restore = match deployed.restore {
@@ -157,7 +158,16 @@ impl Core {
         let slots = deployed.slots.get(worker).copied().unwrap_or(1);
         let stop = stop.map(|order| matches!(order, rpc::Command::Stop { drain: true }));
         let (plan, state) = (replace::plan_to_send(meta, &self.meta), meta.state_root.clone());
-        let deploy = rpc::Deploy { plan, placement, restore, state, slots, stop };
+        let deploy = rpc::Deploy {
+            plan,
+            placement,
+            restore,
+            state,
+            slots,
+            stop,
+            registry,
+            models: meta.scoring.current.clone(),
+        };
         let boot = Some(known.hello.boot);
         let Some(region) = run.regions.get_mut(number as usize) else { return };
         region.workers.insert(worker.clone(), Assignment { boot, running: false });

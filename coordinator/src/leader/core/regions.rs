@@ -1,11 +1,13 @@
 //! A job's regions: taken over from an earlier leader, compared with the deployments that workers report, and restarted when a
 //! task or a worker is lost.
 
+use super::models::Switch;
 use super::run::{
     ChangePhase, CheckpointPhase, End, Rates, Region, RegionPhase, Run, Suspension, Sweep, sinks, subtasks,
 };
 use super::{Core, standstill};
 use crate::meta::{Command, JobState};
+use ef_proto::features::Feature;
 use ef_proto::ids::{DeploymentId, Epoch, JobId, SubtaskId, WorkerId};
 use ef_proto::job_config::{JobConfig, Restarts};
 use ef_proto::machine::checkpoint::{Checkpoints, Event as Step};
@@ -18,6 +20,15 @@ use std::sync::Arc;
 
 /// Interval of checkpoints unless `SET 'execution.checkpointing.interval'` says otherwise.
 const CHECKPOINT_INTERVAL_DEFAULT_MS: u64 = 10_000;
+
+/// Why regions start again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Restart {
+    /// A failure, which the job's restart strategy counts. `blamed`: the job's text may be its cause.
+    Failure { blamed: bool },
+    /// No task has failed; they start after so many milliseconds.
+    After(u64),
+}
 
 impl Core {
     /// Starts to run a job: after its submission, after a change of its text, or when this process has become the leader.
@@ -69,6 +80,7 @@ impl Core {
             machine,
             restarts,
             regions,
+            switch: Switch::new(if Feature::Learning.is_built() { plan.references() } else { Vec::new() }),
             plan: Arc::new(plan),
             manifest: None,
             loading: false,
@@ -118,6 +130,7 @@ impl Core {
             self.run_elsewhere(id, now);
         }
         self.begin_pending(id, now);
+        self.tell_models_of(id);
     }
 
     /// Compares a worker's deployments with those that it should have. A missing one is sent again if its Deploy was lost;
@@ -147,6 +160,7 @@ impl Core {
         for (_, deployment) in there {
             self.catch_up(job, worker, &deployment);
         }
+        self.prepare_again(job, worker);
         for (number, cause) in lost {
             self.region_failed(job, number, cause.clone(), now);
         }
@@ -165,7 +179,7 @@ impl Core {
         let complete = newest.map(|epoch| rpc::Command::Complete { epoch });
         let abort = (given_up > newest.unwrap_or_default()).then_some(rpc::Command::Abort { epoch: given_up });
         let collects = run.in_flight.as_ref().filter(|in_flight| matches!(in_flight.phase, CheckpointPhase::Collects));
-        let trigger = collects.map(|in_flight| rpc::Command::Trigger { epoch: in_flight.epoch });
+        let trigger = collects.map(|in_flight| in_flight.trigger());
         for command in complete.into_iter().chain(abort).chain(trigger).chain(self.stop_order(job)) {
             self.send(worker, OrderBody::Command { deployment: deployment.clone(), command });
         }
@@ -206,6 +220,11 @@ impl Core {
 
     /// `blamed`: the job's text may be the cause. A text on trial is then given up, and the job returns to the text before.
     pub(super) fn regions_failed(&mut self, job: &JobId, numbers: &[u32], cause: String, blamed: bool, now: u64) {
+        self.restart(job, numbers, cause, Restart::Failure { blamed }, now);
+    }
+
+    pub(super) fn restart(&mut self, job: &JobId, numbers: &[u32], cause: String, why: Restart, now: u64) {
+        let blamed = why == Restart::Failure { blamed: true };
         let chance: f64 = self.chance.random();
         let on_trial = self.meta.jobs.get(job).is_some_and(|job| job.before.is_some());
         let Some(run) = self.runs.get_mut(job).filter(|run| !run.is_over()) else { return };
@@ -226,7 +245,11 @@ impl Core {
             ChangePhase::Publishes { .. } => ChangePhase::PublishesAfterRestart,
             other => other,
         };
-        let delay = if back { Some(0) } else { run.restarts.next(now, chance) };
+        let delay = match why {
+            _ if back => Some(0),
+            Restart::After(delay_ms) => Some(delay_ms),
+            Restart::Failure { .. } => run.restarts.next(now, chance),
+        };
         let from_ms = delay.map_or(u64::MAX, |delay_ms| now + delay_ms);
         let mut leaving = Vec::new();
         let mut subtasks = Vec::new();

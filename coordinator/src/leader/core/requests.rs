@@ -18,6 +18,11 @@ type Result<T> = std::result::Result<T, Error>;
 impl Core {
     pub(super) fn request(&mut self, id: RequestId, request: Request, now: u64) {
         let answer = match request {
+            Request::WatchModels { at_once } if Feature::Learning.is_built() => return self.watch_models(id, at_once),
+            Request::DesireModels { job, desired } if Feature::Learning.is_built() => {
+                self.desire(&job, desired, now);
+                Ok(Response::Done)
+            }
             _ if Feature::Site.is_built() => match self.try_request(id, request, now) {
                 Ok(()) => return,
                 Err(error) => Err(error),
@@ -55,6 +60,7 @@ impl Core {
                 self.out.push(Effect::Explain { id, request, cut });
                 return Ok(());
             }
+            Request::WatchModels { .. } | Request::DesireModels { .. } => return Err(Feature::Learning.missing()),
             Request::ListJobs => Response::Jobs(self.list_jobs()),
             Request::DescribeJob(request) => Response::Job(Box::new(self.describe_job(&request.job)?)),
             Request::StopJob(request) => return self.stop_job(id, request, now),

@@ -1,6 +1,7 @@
 //! The leader's memory of one job: its regions, the checkpoint in flight, and how far a change or the end of the job has come.
 //! A new leader starts without it, and builds it again from the log and from what workers report.
 
+use super::models::Switch;
 use crate::meta::Deployed;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::counters::{Counter, Counts};
@@ -31,6 +32,7 @@ pub struct Run {
     pub change: ChangePhase,
     pub end: End,
     pub suspension: Suspension,
+    pub switch: Switch,
     /// The manifest of the newest completed checkpoint.
     pub manifest: Option<Arc<Manifest>>,
     /// A `Load` is under way.
@@ -147,9 +149,15 @@ pub struct InFlight {
     /// Savepoints that become copies of it.
     pub savepoints: Vec<String>,
     pub phase: CheckpointPhase,
+    /// The versions of models that its barrier carries, once that is sent.
+    pub models: ef_proto::model::Assignment,
 }
 
 impl InFlight {
+    pub fn trigger(&self) -> ef_proto::rpc::Command {
+        ef_proto::rpc::Command::Trigger { epoch: self.epoch, generation: self.models.generation }
+    }
+
     /// As the history shows it while it has stored nothing.
     pub fn view(&self, now: u64, result: Option<Result<(), String>>) -> CheckpointView {
         let InFlight { epoch, cause, triggered_at_ms, .. } = *self;
@@ -296,7 +304,8 @@ pub fn subtasks(plan: &Plan, of: impl Fn(OperatorId) -> bool) -> BTreeSet<Subtas
     operators.flat_map(|op| (0..op.parallelism).map(|index| SubtaskId { operator: op.id, index })).collect()
 }
 
+/// The subtasks that publish when a checkpoint is complete.
 pub fn sinks(plan: &Plan) -> BTreeSet<SubtaskId> {
-    let is_sink = |id| plan.operator(id).is_some_and(|op| matches!(op.kind, OperatorKind::Sink(_)));
-    subtasks(plan, is_sink)
+    let publishes = |kind: &OperatorKind| matches!(kind, OperatorKind::Sink(_)) || kind.publishes_models();
+    subtasks(plan, |id| plan.operator(id).is_some_and(|op| publishes(&op.kind)))
 }

@@ -5,6 +5,7 @@ use crate::leader::SessionId;
 use crate::scheduler::WorkerView;
 use ef_proto::counters::Counter;
 use ef_proto::error::{Code, Error};
+use ef_proto::features::Feature;
 use ef_proto::ids::{DeploymentId, JobId, OperatorId, WorkerId};
 use ef_proto::machine::checkpoint::Event as Step;
 use ef_proto::rpc::{Command, Event, Held, Hello, Load, LogLine, OrderBody, Report};
@@ -322,6 +323,10 @@ impl Core {
             Event::Committed { epoch, subtask } => Step::Committed { epoch, subtask },
             Event::Ended { subtask } => Step::SubtaskEnded { subtask },
             Event::CheckpointWanted => Step::Request,
+            Event::Prepared { generation, refusal } if Feature::Learning.is_built() => {
+                return self.prepared((deployment.clone(), worker.clone()), generation, refusal, now);
+            }
+            Event::Prepared { .. } => return,
         };
         self.step_machine(job, step, now);
     }
@@ -339,7 +344,7 @@ impl Core {
 }
 
 /// Shortens a cause for the log and for tables. The worker's log has all of it.
-fn cut(message: &str) -> String {
+pub(super) fn cut(message: &str) -> String {
     let kept: String = message.chars().take(CAUSE_CHARS_MAX).collect();
     if kept.len() < message.len() { format!("{kept}…") } else { kept }
 }

@@ -59,6 +59,7 @@ fn checkpoint(job: &Job) -> Arc<Manifest> {
         terminal: false,
         max_parallelism: plan.max_parallelism,
         operators: plan.operators.iter().map(state).collect(),
+        models: Default::default(),
     })
 }
 

@@ -6,6 +6,7 @@ pub mod columns;
 pub mod context;
 pub mod declare;
 pub mod fit;
+pub mod model;
 pub mod multiset;
 pub mod recognize;
 pub mod relation;
@@ -17,7 +18,6 @@ use crate::planner::logical::{lookup, opaque, size, subquery, time, udf, unnest,
 use crate::planner::optimize::{analyze, optimize};
 use crate::planner::rewrite::places::Places;
 use crate::planner::statement::like::merge;
-use crate::planner::statement::pieces::Options;
 use crate::planner::statement::tree::{ColumnDef, ColumnDefKind, CreateTable, Dropped, Kind, Shown, Statement};
 use crate::planner::text::diagnose::from_datafusion;
 use crate::planner::text::error::{PlannerError, Span};
@@ -32,7 +32,7 @@ use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use datafusion_sql::planner::SqlToRel;
 use datafusion_sql::sqlparser::ast;
 use declare::create_table;
-use ef_proto::schema::{DataType, Field, Schema};
+use ef_proto::schema::{DataType, Field};
 use ef_proto::zone::Zone;
 use fit::fit;
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,15 +119,15 @@ impl Binder<'_> {
                 analyze(plan.clone()).map_err(|error| places.error(error, span))?;
                 self.bound.catalog.views.insert(name.text, View { plan: Arc::new(plan) });
             }
-            Kind::CreateModel { name, inputs, outputs, options, unless_exists } => {
+            Kind::CreateModel(statement) => {
+                let name = &statement.name;
                 if catalog.models.contains_key(&name.text) {
-                    if unless_exists {
+                    if statement.unless_exists {
                         return Ok(());
                     }
                     return Err(PlannerError::new(format!("model `{}` is already there", name.text), name.span));
                 }
-                let model = create_model(self.models, &name, &inputs, &outputs, &options)?;
-                catalog.models.insert(name.text, Arc::new(model));
+                catalog.models.insert(name.text.clone(), Arc::new(model::create(self.models, &statement)?));
             }
             Kind::CreateFunction { name, source, unless_exists } => {
                 let key = name.text.to_lowercase();
@@ -366,30 +366,6 @@ fn drop_object(catalog: &mut Catalog, what: Dropped, name: &Name, if_exists: boo
         return Ok(());
     }
     Err(name.unknown(word, known.iter().map(String::as_str)))
-}
-
-fn create_model(
-    models: &dyn ModelInspector,
-    name: &Name,
-    inputs: &Schema,
-    outputs: &Schema,
-    options: &Options,
-) -> Result<ef_proto::plan::Model, PlannerError> {
-    let place = |key: &str| *options.places.get(key).unwrap_or(&name.span);
-    let wrong = |message: String, hint: &str| Err(PlannerError::new(message, place("provider")).hint(hint));
-    match options.values.get("provider").map(String::as_str) {
-        Some("onnx") => {}
-        Some(other) => return wrong(format!("model provider '{other}'"), "accepted: 'provider' = 'onnx'"),
-        None => return wrong(format!("model `{}` has no 'provider'", name.text), "accepted: 'provider' = 'onnx'"),
-    }
-    let Some(path) = options.values.get("path") else {
-        return wrong(format!("model `{}` has no 'path'", name.text), "accepted: 'path' = 'model.onnx'");
-    };
-    let mut model = models
-        .inspect(path, inputs, outputs, &options.values)
-        .map_err(|error| PlannerError::new(format!("model `{}`: {error}", name.text), name.span))?;
-    model.name = name.text.clone();
-    Ok(model)
 }
 
 /// The columns of a view under its own names.

@@ -1,27 +1,23 @@
-//! Table functions in FROM: the window functions and ML_PREDICT become extension nodes over their planned input.
+//! Table functions in FROM: they become extension nodes over their planned input.
 
-use super::columns::{find, place};
 use super::window::window;
-use super::{changelog, multiset, recognize};
+use super::{changelog, model, multiset, recognize};
 use crate::planner::logical::catalog::Table;
 use crate::planner::logical::lookup::LookupSource;
-use crate::planner::logical::nodes::OperatorNode;
+use crate::planner::logical::models::Declared;
 use crate::planner::logical::ttl;
 use crate::planner::logical::unnest::scan;
 use crate::planner::rewrite::sets::{EXCEPT_ALL, INTERSECT_ALL};
 use crate::planner::rewrite::table_call::{Argument, ArgumentValue, TableCall};
 use crate::planner::statement::table_functions::{Gives, TableFunction};
 use crate::planner::statement::ttl::STATE_TTL;
-use crate::planner::text::diagnose::from_datafusion;
 use crate::planner::text::error::{PlannerError, near};
 use crate::planner::text::token::span;
-use crate::planner::text::types::closed;
-use datafusion_common::{Column, DFSchema, DataFusionError, Result};
+use datafusion_common::{DFSchema, Result};
 use datafusion_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
-use datafusion_expr::{Cast, Expr, Extension, LogicalPlan, LogicalPlanBuilder};
+use datafusion_expr::{LogicalPlan, LogicalPlanBuilder};
 use datafusion_sql::sqlparser::ast::{ObjectName, ObjectNamePart, Spanned, TableFactor};
 use ef_connectors::connector::Use;
-use ef_proto::plan::Model;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -29,7 +25,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub struct TableCalls {
     pub calls: Vec<TableCall>,
-    pub models: BTreeMap<String, Arc<Model>>,
+    pub models: BTreeMap<String, Arc<Declared>>,
     /// The tables that a lookup join may name.
     pub tables: BTreeMap<String, Arc<Table>>,
     /// The catalog's time zone.
@@ -90,7 +86,9 @@ impl RelationPlanner for TableCalls {
                 Some(TableFunction { gives: Gives::Windows(make), parameters, .. }) => {
                     window(call, parameters, *make, input, self.zone.clone())
                 }
-                Some(TableFunction { gives: Gives::Predictions, .. }) => self.predict(call, input),
+                Some(TableFunction { gives: Gives::Model(function), .. }) => {
+                    model::calls::plan(*function, call, input, &self.models, self.zone.clone())
+                }
                 Some(TableFunction { gives: Gives::Changelog, .. }) => changelog::plan(call, input),
                 None => Err(PlannerError::new(format!("table function `{name}` does not exist"), call.span)),
             },
@@ -129,87 +127,5 @@ impl TableCalls {
             return Err(PlannerError::new(message, at).hint(hint).into());
         }
         LogicalPlanBuilder::scan(text, Arc::new(LookupSource::new(table.clone())), None)?.build()
-    }
-
-    fn predict(&self, call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
-        let (mut model, mut columns) = (None, None);
-        for arg in &call.args {
-            match &arg.value {
-                ArgumentValue::Model(name) => model = Some((name, arg.span)),
-                ArgumentValue::Descriptor(idents) => columns = Some((idents, arg.span)),
-                ArgumentValue::Number(_) | ArgumentValue::Words(_) => {}
-            }
-        }
-        let (Some((name, model_at)), Some((idents, at))) = (model, columns) else {
-            return Err(PlannerError::new("ML_PREDICT without its model or its descriptor", call.span));
-        };
-        let Some(model) = self.models.get(name) else {
-            return Err(PlannerError::new(format!("model `{name}` does not exist"), model_at)
-                .hint(near(name, self.models.keys().map(String::as_str))));
-        };
-        let wanted = &model.inputs.fields;
-        if wanted.len() != idents.len() {
-            let listed: Vec<String> = wanted.iter().map(|field| format!("{} {}", field.name, field.ty)).collect();
-            return Err(PlannerError::new(
-                format!("model `{name}` has {} inputs, the descriptor {} columns", wanted.len(), idents.len()),
-                at,
-            )
-            .hint(format!("accepted: columns for {}", listed.join(", "))));
-        }
-        let mut args = Vec::with_capacity(idents.len());
-        let mut casts: Vec<Expr> = Vec::new();
-        for (ident, field) in idents.iter().zip(wanted) {
-            let column = find(&input, ident)?;
-            let fail = |error: DataFusionError| from_datafusion(error, place(ident));
-            let index = input.schema().index_of_column(&column).map_err(fail)?;
-            let found = closed(input.schema().field(index).data_type()).map_err(fail)?;
-            if found == field.ty {
-                args.push(column);
-                continue;
-            }
-            // Models are trained on floats; a DOUBLE column may feed a FLOAT input.
-            let fits = found.casts_implicitly(&field.ty) || found.is_numeric() && field.ty.is_numeric();
-            if !fits {
-                return Err(PlannerError::new(
-                    format!(
-                        "input `{}` of model `{name}` is {}, column `{}` is {found}",
-                        field.name, field.ty, ident.value
-                    ),
-                    place(ident),
-                )
-                .hint("accepted: a column of the input's type; CAST it in a subquery"));
-            }
-            let alias = format!("__ef_model_input_{}", args.len());
-            casts.push(Expr::Cast(Cast::new(Box::new(Expr::Column(column)), field.ty.to_arrow())).alias(&alias));
-            args.push(Column::new_unqualified(alias));
-        }
-        self.with_casts(call, input, model, args, casts).map_err(|error| from_datafusion(error, call.span))
-    }
-
-    /// Casts go below the node, and their columns away above it.
-    fn with_casts(
-        &self,
-        call: &TableCall,
-        input: LogicalPlan,
-        model: &Arc<Model>,
-        args: Vec<Column>,
-        casts: Vec<Expr>,
-    ) -> Result<LogicalPlan> {
-        debug_assert_eq!(call.function, "ML_PREDICT");
-        let columns: Vec<Expr> = input.schema().columns().into_iter().map(Expr::Column).collect();
-        let input = match casts.is_empty() {
-            true => input,
-            false => LogicalPlanBuilder::from(input).project(columns.iter().cloned().chain(casts.clone()))?.build()?,
-        };
-        let node = OperatorNode::try_new(input, model.clone(), args, call.span)?;
-        let plan = LogicalPlan::Extension(Extension { node: Arc::new(node) });
-        if casts.is_empty() {
-            return Ok(plan);
-        }
-        let kept = plan.schema().columns().into_iter().enumerate();
-        let kept = kept
-            .filter(|(i, _)| !(columns.len()..columns.len() + casts.len()).contains(i))
-            .map(|(_, column)| Expr::Column(column));
-        LogicalPlanBuilder::from(plan).project(kept.collect::<Vec<_>>())?.build()
     }
 }

@@ -25,7 +25,7 @@ pub fn window(
         match &arg.value {
             ArgumentValue::Descriptor(columns) => column = Some((columns, arg.span)),
             ArgumentValue::Number(millis) => lengths.push((*millis, arg.span)),
-            ArgumentValue::Model(_) | ArgumentValue::Words(_) => {}
+            ArgumentValue::Model(_) | ArgumentValue::Words(_) | ArgumentValue::Text(_) => {}
         }
     }
     let Some([ident]) = column.map(|(columns, _)| columns.as_slice()) else {

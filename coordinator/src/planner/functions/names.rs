@@ -96,6 +96,14 @@ const COMPOSED: &[&str] = &[
     "JSON_ARRAYAGG ON NULL",
     "JSON_OBJECTAGG",
     "JSON_OBJECTAGG VALUE",
+    "ML_ACCURACY",
+    "ML_PRECISION",
+    "ML_RECALL",
+    "ML_F1",
+    "ML_ROC_AUC",
+    "ML_LOG_LOSS",
+    "ML_MAE",
+    "ML_RMSE",
 ];
 
 /// Whether a function of this name aggregates rows.

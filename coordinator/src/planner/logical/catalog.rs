@@ -3,6 +3,7 @@
 //! Whether a connector exists and takes its options is not decided here: options stay text until lowering parses
 //! them as those of a source or of a sink.
 
+use super::models::Declared;
 use super::udf::Functions;
 use crate::planner::statement::ttl::Ttls;
 use crate::planner::text::error::{PlannerError, Span};
@@ -10,7 +11,6 @@ use crate::planner::text::types::Fit;
 use arrow_schema::{Fields, Schema as ArrowSchema, SchemaRef};
 use datafusion_expr::{Expr, LogicalPlan, TableSource};
 use ef_proto::connector::{OptionError, SITE};
-use ef_proto::plan::Model;
 use ef_proto::schema::{Field, Schema};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 pub struct Catalog {
     pub tables: BTreeMap<String, Arc<Table>>,
     pub views: BTreeMap<String, View>,
-    pub models: BTreeMap<String, Arc<Model>>,
+    pub models: BTreeMap<String, Arc<Declared>>,
     pub functions: Functions,
     pub ttls: Ttls,
     /// `SET 'table.local-time-zone'`, where it is not UTC.

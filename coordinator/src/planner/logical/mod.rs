@@ -4,6 +4,7 @@ pub mod as_of;
 pub mod catalog;
 pub mod changelog;
 pub mod lookup;
+pub mod models;
 pub mod nodes;
 pub mod opaque;
 pub mod pattern;

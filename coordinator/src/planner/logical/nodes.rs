@@ -8,7 +8,7 @@ use crate::planner::text::error::Span;
 use arrow_schema::Field as ArrowField;
 use datafusion_common::{Column, DFSchema, DFSchemaRef, DataFusionError, Result};
 use datafusion_expr::{Expr, InvariantLevel, LogicalPlan, UserDefinedLogicalNodeCore};
-use ef_proto::plan::{Model, OperatorKind, Predict, Window, bound_types};
+use ef_proto::plan::{OperatorKind, Window, bound_types};
 use ef_proto::schema::{DataType, Field};
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
@@ -178,25 +178,6 @@ pub trait TableOperator: fmt::Debug + Send + Sync {
 
     /// `args`: the positions of [`OperatorNode::args`] in its input. `ttl_ms`: the time to live of its state.
     fn make(&self, args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind;
-}
-
-/// `TABLE(ML_PREDICT(TABLE t, MODEL m, DESCRIPTOR(…)))`, with one argument for each declared input of the model.
-impl TableOperator for Model {
-    fn function(&self) -> &'static str {
-        "ML_PREDICT"
-    }
-
-    fn arg_type(&self, arg: usize) -> Option<&DataType> {
-        self.inputs.fields.get(arg).map(|field| &field.ty)
-    }
-
-    fn added(&self) -> &[Field] {
-        &self.outputs.fields
-    }
-
-    fn make(&self, args: Vec<usize>, _: Option<u64>) -> OperatorKind {
-        OperatorKind::Predict(Predict { model: self.clone(), args })
-    }
 }
 
 /// A call of a [`TableOperator`]: the input's columns, then those that it adds. A name that the input already has gets the

@@ -80,6 +80,10 @@ impl Rewriter {
                     Expr::Identifier(ident) => ArgumentValue::Model(ident.value.clone()),
                     _ => return wrong(format!("`{value}` is not a model"), at),
                 },
+                ParameterKind::OptionalText => match text(value) {
+                    Some(text) => ArgumentValue::Text(text),
+                    None => return wrong(format!("`{value}` is no text in single quotes"), at),
+                },
                 ParameterKind::OptionalWords => match words(value) {
                     Some(words) => ArgumentValue::Words(words),
                     None => return wrong(format!("`{value}` is no MAP of texts"), at),
@@ -97,7 +101,7 @@ impl Rewriter {
         let is_keyed = shape.parameters.iter().any(|(_, kind)| matches!(kind, ParameterKind::KeyedTable));
         if !call.partition_by.is_empty() && !is_keyed {
             return Err(PlannerError::new(format!("PARTITION BY in {name}"), at)
-                .hint("accepted: GROUP BY over the window; only SESSION takes PARTITION BY"));
+                .hint("accepted: GROUP BY over the window; only SESSION, ML_LEARN and ML_CHANGE take PARTITION BY"));
         }
         Ok(call)
     }
@@ -137,14 +141,14 @@ fn descriptor(value: &Expr) -> Option<Vec<Ident>> {
     columns.collect::<Option<Vec<_>>>().filter(|columns| !columns.is_empty())
 }
 
+fn text(value: &Expr) -> Option<String> {
+    if let Expr::Value(text) = value { text.value.clone().into_string() } else { None }
+}
+
 /// `MAP['key', 'value', …]`.
 fn words(value: &Expr) -> Option<Vec<(String, String)>> {
     let Expr::Function(function) = value else { return None };
-    let texts = arguments(function)?.into_iter().map(|arg| match arg {
-        Expr::Value(text) => text.value.into_string(),
-        _ => None,
-    });
-    let texts = texts.collect::<Option<Vec<String>>>()?;
+    let texts = arguments(function)?.iter().map(text).collect::<Option<Vec<String>>>()?;
     let is_map = function.name.to_string().eq_ignore_ascii_case("MAP") && !texts.is_empty() && texts.len() % 2 == 0;
     is_map.then(|| texts.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect())
 }

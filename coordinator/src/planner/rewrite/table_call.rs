@@ -4,7 +4,7 @@ use super::pattern::Recognize;
 use crate::planner::text::error::Span;
 use datafusion_sql::sqlparser::ast::{Ident, ObjectName, ObjectNamePart, TableAlias, TableFactor};
 
-/// A window function, ML_PREDICT or MATCH_RECOGNIZE in FROM, or a set operation. In the syntax tree it is replaced by a
+/// A table function or MATCH_RECOGNIZE in FROM, or a set operation. In the syntax tree it is replaced by a
 /// table with the name [`TableCall::reference`].
 #[derive(Clone, Debug)]
 pub struct TableCall {
@@ -53,6 +53,7 @@ pub enum ArgumentValue {
     Number(i64),
     /// A MAP of texts.
     Words(Vec<(String, String)>),
+    Text(String),
     Model(String),
 }
 

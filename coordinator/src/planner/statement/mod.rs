@@ -22,6 +22,7 @@ use crate::planner::text::vars::Substituted;
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::Token;
 use dialect::Flink;
+use ef_proto::schema::Schema;
 use pieces::{comment, fields, if_not_exists, name, names, option_word, options, string};
 use table::create_table;
 use tree::{Dropped, Kind, Shown, Statement};
@@ -177,12 +178,18 @@ fn create_model(parser: &mut Parser) -> Result<Kind, ParserError> {
     let unless_exists = if_not_exists(parser)?;
     let name = name(parser)?;
     expect_word(parser, "INPUT")?;
-    let inputs = fields(parser)?;
+    let inputs = Schema::new(fields(parser, false)?.into_iter().map(|(field, _)| field).collect());
     expect_word(parser, "OUTPUT")?;
-    let outputs = fields(parser)?;
+    let outputs = fields(parser, true)?;
     comment(parser)?;
     expect_word(parser, "WITH")?;
-    Ok(Kind::CreateModel { name, inputs, outputs, options: options(parser)?, unless_exists })
+    Ok(Kind::CreateModel(Box::new(tree::CreateModel {
+        name,
+        inputs,
+        outputs,
+        options: options(parser)?,
+        unless_exists,
+    })))
 }
 
 /// `CREATE FUNCTION name AS 'file.wasm' [LANGUAGE WASM]`.

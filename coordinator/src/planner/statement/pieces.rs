@@ -7,7 +7,7 @@ use crate::planner::text::types;
 use datafusion_sql::sqlparser::ast::Ident;
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::Token;
-use ef_proto::schema::{Field, Schema};
+use ef_proto::schema::Field;
 use std::collections::BTreeMap;
 
 /// A quoted string, or bare words as in `table.exec.state.ttl`.
@@ -56,17 +56,21 @@ pub fn names(parser: &mut Parser) -> Result<Vec<Name>, ParserError> {
     Ok(names)
 }
 
-/// `(name type, …)` of a model.
-pub fn fields(parser: &mut Parser) -> Result<Schema, ParserError> {
+/// `(name type, …)` of a model, each with the key of its `METADATA [FROM 'key']` where that is accepted.
+pub fn fields(parser: &mut Parser, takes_metadata: bool) -> Result<Vec<(Field, Option<Name>)>, ParserError> {
     parser.expect_token(&Token::LParen)?;
     let fields = parser.parse_comma_separated(|parser| {
         let name = name(parser)?;
         let (ty, nullable) = types::parse_type(parser)?;
+        let mut key = (takes_metadata && word(parser, "METADATA")).then(|| name.clone());
+        if let Some(key) = key.as_mut().filter(|_| word(parser, "FROM")) {
+            key.text = string(parser)?;
+        }
         comment(parser)?;
-        Ok(Field::new(name.text, ty, nullable))
+        Ok((Field::new(name.text, ty, nullable), key))
     })?;
     parser.expect_token(&Token::RParen)?;
-    Ok(Schema::new(fields))
+    Ok(fields)
 }
 
 pub fn comment(parser: &mut Parser) -> Result<(), ParserError> {

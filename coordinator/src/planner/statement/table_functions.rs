@@ -14,6 +14,12 @@ const TIMECOL: Parameter = ("TIMECOL", Descriptor);
 const OFFSET: Parameter = ("OFFSET", OptionalNumber(interval::millis));
 const INTERVAL: ParameterKind = Number(interval::millis);
 
+// The parameters of the functions of models.
+const INPUT: Parameter = ("INPUT", Table);
+const MODEL: Parameter = ("MODEL", Model);
+const ARGS: Parameter = ("ARGS", Descriptor);
+const CONFIG: Parameter = ("CONFIG", OptionalWords);
+
 pub struct TableFunction {
     pub name: &'static str,
     pub parameters: &'static [Parameter],
@@ -27,8 +33,18 @@ pub enum Gives {
     /// The rows with their windows. The window is made from the lengths in the order of the parameters; a missing offset
     /// is 0.
     Windows(fn([i64; 3]) -> Window),
-    Predictions,
+    Model(OfModel),
     Changelog,
+}
+
+/// The functions whose names begin with `ML_`.
+#[derive(Clone, Copy)]
+pub enum OfModel {
+    Predict,
+    Learn,
+    Evaluate,
+    Drift,
+    Change,
 }
 
 /// Reads a literal as a number, or says what is wrong with it.
@@ -44,12 +60,13 @@ pub enum ParameterKind {
     OptionalNumber(Literal),
     OptionalDescriptor,
     OptionalWords,
+    OptionalText,
     Model,
 }
 
 impl ParameterKind {
     pub const fn is_optional(self) -> bool {
-        matches!(self, OptionalNumber(_) | OptionalDescriptor | OptionalWords)
+        matches!(self, OptionalNumber(_) | OptionalDescriptor | OptionalWords | OptionalText)
     }
 }
 
@@ -80,9 +97,34 @@ const ALL: &[TableFunction] = &[
     },
     TableFunction {
         name: "ML_PREDICT",
-        parameters: &[("INPUT", Table), ("MODEL", Model), ("ARGS", Descriptor)],
-        usage: "accepted: ML_PREDICT(TABLE t, MODEL m, DESCRIPTOR(column, …))",
-        gives: Gives::Predictions,
+        parameters: &[INPUT, MODEL, ARGS, CONFIG],
+        usage: "accepted: ML_PREDICT(TABLE t, MODEL m, DESCRIPTOR(column, …) [, MAP['split-key', 'device']])",
+        gives: Gives::Model(OfModel::Predict),
+    },
+    TableFunction {
+        name: "ML_LEARN",
+        // One DESCRIPTOR has the inputs, whichever of the two it is.
+        parameters: &[("INPUT", KeyedTable), MODEL, ("LABEL", OptionalDescriptor), ("ARGS", OptionalDescriptor)],
+        usage: "accepted: ML_LEARN(TABLE t [PARTITION BY key], MODEL m, DESCRIPTOR(label), DESCRIPTOR(column, …))",
+        gives: Gives::Model(OfModel::Learn),
+    },
+    TableFunction {
+        name: "ML_EVALUATE",
+        parameters: &[INPUT, MODEL, ("LABEL", Descriptor), ARGS, ("TASK", OptionalText), CONFIG],
+        usage: "accepted: ML_EVALUATE(TABLE t, MODEL m, DESCRIPTOR(label), DESCRIPTOR(column, …) [, 'classification'])",
+        gives: Gives::Model(OfModel::Evaluate),
+    },
+    TableFunction {
+        name: "ML_DRIFT",
+        parameters: &[INPUT, MODEL, ARGS, ("SIZE", INTERVAL)],
+        usage: "accepted: ML_DRIFT(TABLE t, MODEL m, DESCRIPTOR(column, …), INTERVAL '1' HOUR)",
+        gives: Gives::Model(OfModel::Drift),
+    },
+    TableFunction {
+        name: "ML_CHANGE",
+        parameters: &[("INPUT", KeyedTable), ARGS, ("DETECTOR", OptionalText), CONFIG],
+        usage: "accepted: ML_CHANGE(TABLE t [PARTITION BY key], DESCRIPTOR(value) [, 'adwin'] [, MAP['delta', '0.002']])",
+        gives: Gives::Model(OfModel::Change),
     },
     TableFunction {
         name: "TO_CHANGELOG",

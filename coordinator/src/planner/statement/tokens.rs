@@ -2,7 +2,7 @@
 //!
 //! A pre-pass rejects what Flink's lexer would not take (double quotes), takes the hints out and rewrites the few forms of
 //! table arguments that no expression grammar has: `TABLE t [PARTITION BY k]` becomes `TABLE_ARGUMENT(t, k)` and `MODEL m`
-//! becomes `m`, inside window functions and ML_PREDICT.
+//! becomes `m`, inside table functions.
 
 use super::dialect::Flink;
 use super::hints::Hints;

@@ -22,13 +22,7 @@ pub enum Kind {
         query: Box<Query>,
         unless_exists: bool,
     },
-    CreateModel {
-        name: Name,
-        inputs: Schema,
-        outputs: Schema,
-        options: Options,
-        unless_exists: bool,
-    },
+    CreateModel(Box<CreateModel>),
     /// `source`: the text after AS.
     CreateFunction {
         name: Name,
@@ -159,3 +153,13 @@ pub const OPTIONS: usize = 3;
 pub const PARTITIONS: usize = 4;
 
 pub const WATERMARKS: usize = 5;
+
+#[derive(Clone, Debug)]
+pub struct CreateModel {
+    pub name: Name,
+    pub inputs: Schema,
+    /// Each with the key of its `METADATA`.
+    pub outputs: Vec<(Field, Option<Name>)>,
+    pub options: Options,
+    pub unless_exists: bool,
+}

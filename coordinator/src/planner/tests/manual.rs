@@ -163,9 +163,9 @@ const PARTS: &[(&str, &str, Here)] = &[
         Same,
     ),
     (
-        "ML_PREDICT",
+        "ML_PREDICT, ML_EVALUATE",
         "CREATE MODEL m INPUT (v DOUBLE) OUTPUT (s DOUBLE) WITH ('provider' = 'onnx', 'path' = 'm.onnx'); SELECT s FROM TABLE(ML_PREDICT(TABLE t, MODEL m, DESCRIPTOR(v)));",
-        Differs("models of ONNX, which run in the job"),
+        Differs("[models](models.md) of ONNX, which run in the job"),
     ),
 ];
 
@@ -241,6 +241,16 @@ fn manual_lists_each_set_option() {
     let text = ["settings.md", "state.md"].map(|name| page(name).expect("the manual")).concat();
     let missing: Vec<&str> = config::known().filter(|key| !text.contains(&format!("`{key}`"))).collect();
     assert!(missing.is_empty(), "docs/settings.md lacks {missing:?}");
+}
+
+#[test]
+fn manual_lists_each_option_of_models() {
+    use crate::planner::bind::model::{OPTIONS, learner};
+    let text = std::fs::read_to_string(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/models.md"))
+        .expect("the manual");
+    let names = OPTIONS.iter().chain(learner::OPTIONS).map(|option| option.name);
+    let missing: Vec<&str> = names.filter(|name| !text.contains(&format!("`{name}`"))).collect();
+    assert!(missing.is_empty(), "docs/models.md lacks {missing:?}");
 }
 
 #[test]

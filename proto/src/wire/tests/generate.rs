@@ -1,6 +1,7 @@
 //! Random values of everything that a plan consists of. They are not valid plans; every value of every type can occur.
 
 mod connectors;
+mod models;
 
 use crate::connector::lookup::*;
 use crate::connector::*;
@@ -47,7 +48,7 @@ variants! {
     saw_scalar: Scalar { Null, Boolean, Int, Float, Decimal, String, Bytes, Interval, List }
     saw_operator: OperatorKind {
         Source, Calc, WindowAssign, WindowAggregate, GroupAggregate, WindowJoin, Join, TopN, Over, Match, TemporalJoin, Unnest,
-        Predict, LookupJoin, Sink,
+        Predict, Score, Bins, Guard, Learn, Change, LookupJoin, Sink,
     }
     saw_over: OverCall { Framed, Lag }
     saw_pick: Pick { First, Last, Aggregate }
@@ -269,7 +270,8 @@ impl Generator {
     }
 
     pub fn operator_kind(&mut self) -> OperatorKind {
-        let kind = match self.below(15) {
+        let kind = match self.below(17) {
+            15 | 16 => self.model_operator(),
             0 => OperatorKind::Source(Source {
                 table: self.text(),
                 connector: self.source_connector(),
@@ -314,19 +316,7 @@ impl Generator {
                 filter: self.option(|g| g.expr(3)),
                 zone: self.option(Generator::text),
             }),
-            6 => OperatorKind::Predict(Predict {
-                model: Model {
-                    name: self.text(),
-                    provider: self.text(),
-                    path: self.text(),
-                    digest: self.text(),
-                    inputs: self.schema(),
-                    outputs: self.schema(),
-                    bindings: self.list(3, Generator::text),
-                    batch_rows: self.bits() as u32,
-                },
-                args: self.list(3, Generator::index),
-            }),
+            6 => OperatorKind::Predict(Predict { model: self.model(), args: self.list(3, Generator::index) }),
             7 => OperatorKind::LookupJoin(LookupJoin {
                 table: self.text(),
                 connector: self.lookup_connector(),

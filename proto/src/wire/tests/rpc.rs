@@ -67,6 +67,7 @@ fn manifest(g: &mut Generator) -> Manifest {
         terminal: g.flag(),
         max_parallelism: g.bits() as u16,
         operators: g.list(3, operator),
+        models: g.option(Generator::assignment).unwrap_or_default(),
     }
 }
 
@@ -180,6 +181,10 @@ fn event(g: &mut Generator) -> Event {
         2 => Event::Declined { epoch, subtask: subtask(g), reason: g.text() },
         3 => Event::Committed { epoch, subtask: subtask(g) },
         4 => Event::Ended { subtask: subtask(g) },
+        5 if g.flag() => Event::Prepared {
+            generation: g.bits() as u32,
+            refusal: g.option(|g| crate::error::Error::invalid(g.text())),
+        },
         5 => Event::CheckpointWanted,
         6 => Event::Failed { operator: OperatorId(g.number()), error: error(g) },
         _ => Event::Stopped,
@@ -203,8 +208,9 @@ fn order(g: &mut Generator) -> Order {
 
 fn command(g: &mut Generator) -> Command {
     let epoch = Epoch(g.number());
-    match g.below(7) {
-        0 => Command::Trigger { epoch },
+    match g.below(8) {
+        0 => Command::Trigger { epoch, generation: g.below(3) as u32 },
+        6 => Command::Prepare(g.assignment()),
         1 => Command::Complete { epoch },
         2 => Command::Abort { epoch },
         3 => Command::Stop { drain: g.flag() },
@@ -221,6 +227,8 @@ fn command(g: &mut Generator) -> Command {
             state: g.text(),
             slots: g.bits() as u32,
             stop: g.option(Generator::flag),
+            models: g.option(Generator::assignment).unwrap_or_default(),
+            registry: g.text(),
         })),
     }
 }

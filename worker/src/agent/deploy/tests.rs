@@ -91,6 +91,8 @@ fn deploy_to(here: u32, peers: &BTreeMap<WorkerId, String>) -> Command {
         state: "memory://".into(),
         slots: 1,
         stop: None,
+        models: Default::default(),
+        registry: String::new(),
     }))
 }
 
@@ -166,7 +168,7 @@ async fn job_on_two_workers_takes_checkpoints_ends_and_loses_no_row() {
     let mut agents = running(&work_dirs).await;
     let scratch = work_dirs[0].path().join("two-0-3");
     std::fs::create_dir_all(&scratch).expect("it may be written");
-    tell(&agents, Command::Trigger { epoch: EPOCH }).await;
+    tell(&agents, Command::Trigger { epoch: EPOCH, generation: 0 }).await;
     for (here, agent) in (0..).zip(&mut agents) {
         let mut acked = all(agent, 2, |event| match event {
             Event::Acked { epoch: EPOCH, subtask, .. } => Some(*subtask),

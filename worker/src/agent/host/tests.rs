@@ -131,6 +131,8 @@ fn deploy(plan: &Plan, state: &str) -> Command {
         state: state.into(),
         slots: 1,
         stop: None,
+        models: Default::default(),
+        registry: String::new(),
     }))
 }
 
@@ -266,7 +268,7 @@ async fn deployment_runs_checkpoints_and_is_cancelled() {
     })
     .await;
     assert!(load.resident_bytes > 0 && load.subtasks.len() == 3, "{load:?}");
-    stream.order(3, 1, Command::Trigger { epoch: Epoch(1) }).await;
+    stream.order(3, 1, Command::Trigger { epoch: Epoch(1), generation: 0 }).await;
     let mut acks = BTreeSet::new();
     while acks.len() < 3 {
         match stream.event().await {
@@ -293,7 +295,7 @@ async fn cut_stream_is_dialled_again_and_everything_is_repeated_while_tasks_go_o
     let nowhere = Nobody::here();
     let worker = Worker::start(vec![format!("http://{}", nowhere.address), url]);
     let mut stream = running(&mut streams, &worker, &plan(SinkConnector::Blackhole)).await;
-    stream.order(1, 1, Command::Trigger { epoch: Epoch(1) }).await;
+    stream.order(1, 1, Command::Trigger { epoch: Epoch(1), generation: 0 }).await;
     for _ in 0..3 {
         assert!(matches!(stream.event().await, (1, Event::Acked { .. })));
     }
@@ -327,7 +329,7 @@ async fn session_begins_anew_with_a_new_certificate_and_tasks_go_on() {
     let known = Coordinator::Known(vec![url], Member::new(current.clone()));
     let worker = Worker::start_with(known, Arc::new(|| 0));
     let mut stream = running(&mut streams, &worker, &plan(SinkConnector::Blackhole)).await;
-    stream.order(1, 1, Command::Trigger { epoch: Epoch(1) }).await;
+    stream.order(1, 1, Command::Trigger { epoch: Epoch(1), generation: 0 }).await;
     for _ in 0..3 {
         assert!(matches!(stream.event().await, (1, Event::Acked { .. })));
     }

@@ -41,7 +41,16 @@ fn deploy_from(scratch: &Path, restore: Option<Manifest>) -> Command {
 fn deploy_of(scratch: &Path, plan: &Plan, restore: Option<Manifest>) -> Command {
     let placement = Placement::solo(plan);
     let (plan, state) = (plan.encode(), scratch.join("state").display().to_string());
-    Command::Deploy(Box::new(Deploy { plan, placement, restore, state, slots: 1, stop: None }))
+    Command::Deploy(Box::new(Deploy {
+        plan,
+        placement,
+        restore,
+        state,
+        slots: 1,
+        stop: None,
+        models: Default::default(),
+        registry: String::new(),
+    }))
 }
 
 /// The first source's state is in a file of this name.
@@ -57,6 +66,7 @@ fn manifest(path: &str) -> Manifest {
         terminal: false,
         max_parallelism: 128,
         operators: vec![operator],
+        models: Default::default(),
     }
 }
 

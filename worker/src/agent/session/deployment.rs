@@ -45,13 +45,15 @@ pub(super) struct Said {
     /// Acks and refusals of the epoch in flight.
     pub answers: BTreeMap<(Epoch, SubtaskId), Event>,
     pub failed: Option<(OperatorId, Error)>,
+    /// The answer to the last `Prepare`. It is not repeated: the leader asks again on a new stream.
+    pub prepared: Option<Event>,
 }
 
 /// What came before the tasks ran.
 #[derive(Clone, Debug, Default)]
 struct Later {
     complete: Option<Epoch>,
-    trigger: Option<Epoch>,
+    trigger: Option<(Epoch, u32)>,
     stop: Option<bool>,
 }
 
@@ -122,15 +124,15 @@ impl Deployment {
     pub fn command(&mut self, command: Command) -> Option<Command> {
         match &command {
             // Twice in one stream's life, or with an answer that has been repeated: the barrier is on its way.
-            Command::Trigger { epoch } if *epoch <= self.triggered => return None,
-            Command::Trigger { epoch } => self.triggered = *epoch,
+            Command::Trigger { epoch, .. } if *epoch <= self.triggered => return None,
+            Command::Trigger { epoch, .. } => self.triggered = *epoch,
             Command::Complete { epoch } | Command::Abort { epoch } => {
                 self.triggered = self.triggered.max(*epoch);
                 self.over = self.over.max(*epoch);
                 let over = self.over;
                 self.said.answers.retain(|(of, _), _| *of > over);
             }
-            Command::Stop { .. } | Command::Deploy(_) | Command::Cancel | Command::End => {}
+            Command::Prepare(_) | Command::Stop { .. } | Command::Deploy(_) | Command::Cancel | Command::End => {}
         }
         match self.stage {
             Stage::Running => Some(command),
@@ -144,14 +146,16 @@ impl Deployment {
 
     fn defer(&mut self, command: Command) {
         match command {
-            Command::Trigger { epoch } => self.later.trigger = Some(epoch),
+            Command::Trigger { epoch, generation } => self.later.trigger = Some((epoch, generation)),
             Command::Complete { epoch } => self.later.complete = self.later.complete.max(Some(epoch)),
             Command::Stop { drain } => self.later.stop = Some(drain),
             // Its tasks have made nothing for the epoch.
             Command::Abort { .. } => {}
+            // The leader prepares only deployments that have reported Running.
+            Command::Prepare(_) => {}
             Command::Deploy(_) | Command::Cancel | Command::End => {}
         }
-        if self.later.trigger <= Some(self.over) {
+        if self.later.trigger.is_some_and(|(epoch, _)| epoch <= self.over) {
             self.later.trigger = None;
         }
     }
@@ -160,7 +164,7 @@ impl Deployment {
     pub fn take_later(&mut self) -> Vec<Command> {
         let Later { complete, trigger, stop } = std::mem::take(&mut self.later);
         let complete = complete.map(|epoch| Command::Complete { epoch });
-        let trigger = trigger.map(|epoch| Command::Trigger { epoch });
+        let trigger = trigger.map(|(epoch, generation)| Command::Trigger { epoch, generation });
         let stop = stop.map(|drain| Command::Stop { drain });
         [complete, trigger, stop].into_iter().flatten().collect()
     }
@@ -200,13 +204,17 @@ impl Deployment {
                 Some(Item::Failed(id.clone()))
             }
             Event::CheckpointWanted => Some(Item::CheckpointWanted(id.clone())),
+            Event::Prepared { .. } => {
+                self.said.prepared = Some(event);
+                Some(Item::Prepared(id.clone()))
+            }
             Event::Stopped => unreachable!("the session's own business"),
         }
     }
 
     /// All that a new stream must hear.
     pub fn items(&self, id: &DeploymentId) -> Vec<Item> {
-        let Said { running, ended, committed, answers, failed } = &self.said;
+        let Said { running, ended, committed, answers, failed, .. } = &self.said;
         let mut items = Vec::new();
         items.extend(running.then(|| Item::Running(id.clone())));
         items.extend(ended.iter().map(|subtask| Item::Ended(id.clone(), *subtask)));

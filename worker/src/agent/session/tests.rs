@@ -41,6 +41,8 @@ fn deploy() -> Command {
         state: String::new(),
         slots: 1,
         stop: None,
+        models: Default::default(),
+        registry: String::new(),
     }))
 }
 
@@ -176,7 +178,7 @@ fn cancel_of_what_is_not_held_is_answered_and_other_commands_are_not() {
     assert_eq!(talk.order(9, Command::Cancel), []);
     assert_eq!(talk.order(9, Command::Cancel), []);
     assert_eq!(talk.said(), [rpc::Event::Stopped]);
-    for other in [Command::Trigger { epoch: Epoch(1) }, Command::Complete { epoch: Epoch(1) }] {
+    for other in [Command::Trigger { epoch: Epoch(1), generation: 0 }, Command::Complete { epoch: Epoch(1) }] {
         assert_eq!(talk.order(9, other), []);
     }
     assert_eq!(talk.said(), []);
@@ -325,7 +327,7 @@ fn term_that_cannot_be_written_down_leaves_the_order_without_effect() {
 fn barrier_starts_once_however_often_it_is_asked_for() {
     let mut talk = Talk::new();
     talk.running(1);
-    let trigger = |epoch| Command::Trigger { epoch: Epoch(epoch) };
+    let trigger = |epoch| Command::Trigger { epoch: Epoch(epoch), generation: 0 };
     assert_eq!(talk.order(1, trigger(1)), [command(1, trigger(1))]);
     assert_eq!(talk.order(1, trigger(1)), []);
     talk.order(1, Command::Abort { epoch: Epoch(2) });
@@ -338,7 +340,7 @@ fn commands_that_come_before_the_tasks_run_reach_them_when_they_do() {
     let mut talk = Talk::new();
     talk.order(1, deploy());
     let (complete, stop) = (Command::Complete { epoch: Epoch(4) }, Command::Stop { drain: true });
-    for early in [complete.clone(), Command::Trigger { epoch: Epoch(5) }, stop.clone()] {
+    for early in [complete.clone(), Command::Trigger { epoch: Epoch(5), generation: 0 }, stop.clone()] {
         assert_eq!(talk.order(1, early), []);
     }
     assert_eq!(talk.order(1, Command::Abort { epoch: Epoch(5) }), []);

@@ -38,7 +38,7 @@ fn ready(outlet: &Outlet) -> Vec<String> {
 }
 
 fn barrier(epoch: u64) -> Frame {
-    Frame::Barrier(Barrier { epoch: Epoch(epoch), completed: Epoch(0) })
+    Frame::Barrier(Barrier { epoch: Epoch(epoch), completed: Epoch(0), generation: 0 })
 }
 
 #[test]

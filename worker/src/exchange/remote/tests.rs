@@ -160,7 +160,7 @@ fn failure(gate: &Gate<()>) -> String {
 }
 
 fn barrier(i: usize) -> Barrier {
-    Barrier { epoch: Epoch(i as u64 + 1), completed: Epoch(i as u64) }
+    Barrier { epoch: Epoch(i as u64 + 1), completed: Epoch(i as u64), generation: i as u32 }
 }
 
 #[test]

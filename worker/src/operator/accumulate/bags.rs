@@ -143,7 +143,7 @@ impl<L: Lane> Kind for Bags<L> {
                 };
                 Ok(Arc::new(cells.map(values).collect::<Result<BinaryArray>>()?))
             }
-            F::FirstValue | F::LastValue | F::ArrayAgg | F::Own => {
+            F::FirstValue | F::LastValue | F::ArrayAgg | F::Own | F::MlCounts => {
                 Err(Error::invalid(format!("{} does not take DISTINCT", function.sql())))
             }
         }

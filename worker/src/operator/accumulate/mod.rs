@@ -10,6 +10,7 @@ use crate::keys::Selection;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef};
 use arrow_buffer::BooleanBuffer;
+use ef_proto::features::Feature;
 use ef_proto::plan::{Aggregate, AggregateFunction as F};
 use ef_proto::schema::DataType;
 use std::any::Any;
@@ -18,6 +19,7 @@ use std::marker::PhantomData;
 mod bags;
 mod bitmaps;
 mod columns;
+mod counts;
 mod kinds;
 mod lane;
 mod lists;
@@ -28,6 +30,7 @@ mod rewrite;
 mod sums;
 use bags::Bags;
 use bitmaps::{AND, Bitmaps, Built, OR, XOR};
+use counts::NumberCounts;
 use kinds::{Arrivals, Counts, Extremes, Kind, Texts};
 use lists::Lists;
 use nested::Nested;
@@ -191,6 +194,12 @@ fn accumulator(of: &Aggregate, retracting: bool) -> Result<Box<dyn Accumulator>>
     if of.function == F::Own {
         return Ok(Box::new(Own::new(of)?));
     }
+    match of.function {
+        F::MlCounts if !Feature::Learning.is_built() => return Err(Feature::Learning.missing()),
+        F::MlCounts if of.distinct => return Err(Error::invalid("the metrics of models take no DISTINCT")),
+        F::MlCounts => return Ok(column(NumberCounts)),
+        _ => {}
+    }
     let bytes = matches!(of.arg_ty, DataType::String | DataType::Bytes);
     let decimal = matches!(of.arg_ty, DataType::Decimal { .. });
     let float = matches!(of.arg_ty, DataType::Float32 | DataType::Float64);
@@ -236,7 +245,7 @@ fn accumulator(of: &Aggregate, retracting: bool) -> Result<Box<dyn Accumulator>>
         F::BitmapOr => column(Bitmaps::<OR>),
         F::BitmapAnd => column(Bitmaps::<AND>),
         F::BitmapXor => column(Bitmaps::<XOR>),
-        F::ArrayAgg | F::Collect | F::Own => {
+        F::ArrayAgg | F::Collect | F::Own | F::MlCounts => {
             return Err(Error::new(Code::Internal, "an aggregate without an accumulator"));
         }
     })

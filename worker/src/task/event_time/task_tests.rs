@@ -60,7 +60,7 @@ impl Operator for Watches {
                 .map(|row| (numbers.value(row), times.is_valid(row).then(|| times.value(row)), watermark)),
         );
         if let Some((_, sender)) = self.trigger.take_if(|(rows, _)| *rows <= seen.rows.len()) {
-            sender.control(Control::Trigger(Epoch(1)));
+            sender.control(Control::Trigger(Epoch(1), 0));
         }
         Ok(())
     }
@@ -165,7 +165,7 @@ impl Job<'_> {
                     break;
                 }
                 TaskEvent::Ended { .. } if stop_at.is_none() => break,
-                TaskEvent::Ended { .. } => control.control(Control::Trigger(Epoch(1))),
+                TaskEvent::Ended { .. } => control.control(Control::Trigger(Epoch(1), 0)),
                 other => panic!("{other:?}"),
             }
         }
@@ -273,7 +273,7 @@ fn checkpoints_go_on_while_a_sink_has_no_room() {
     while rows.load(Ordering::SeqCst) < 2 {
         std::thread::yield_now();
     }
-    control.control(Control::Trigger(Epoch(1)));
+    control.control(Control::Trigger(Epoch(1), 0));
     assert!(matches!(said.blocking_recv(), Some(TaskEvent::Snapshot { epoch: Epoch(1), .. })));
     assert_eq!(rows.load(Ordering::SeqCst), 2, "no row is read that has no room");
     room.store(usize::MAX, Ordering::SeqCst);

@@ -121,7 +121,7 @@ fn barrier_that_overtakes_word_of_the_last_checkpoint_brings_it_before_the_snaps
     node = node.keyed(true);
     let mut into = Vec::new();
     for (epoch, completed) in [(1, 0), (2, 1), (3, 1)] {
-        let barrier = Barrier { epoch: Epoch(epoch), completed: Epoch(completed) };
+        let barrier = Barrier { epoch: Epoch(epoch), completed: Epoch(completed), generation: 0 };
         assert!(node.on_barrier(barrier, 0, &mut into).is_ok());
     }
     assert!(node.complete(Epoch(1)).is_ok(), "late");

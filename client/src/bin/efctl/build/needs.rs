@@ -4,7 +4,7 @@ use ef_proto::connector::{Format, SinkConnector, SourceConnector};
 use ef_proto::features::Feature;
 use ef_proto::function::Builtin;
 use ef_proto::place::Tier;
-use ef_proto::plan::{Model, Operator, OperatorKind, Plan};
+use ef_proto::plan::{Algorithm, Model, Operator, OperatorKind, Plan};
 use ef_proto::zone::Zone;
 use ef_worker::expr::feature_of;
 use ef_worker::model::needs_tract;
@@ -72,6 +72,14 @@ fn of_kind(kind: &OperatorKind, models: &BTreeMap<String, Vec<u8>>) -> Vec<&'sta
         OperatorKind::Predict(predict) => {
             let is_network = models.get(&predict.model.digest).is_some_and(|file| needs_tract(file));
             [Feature::Trees.name()].into_iter().chain(is_network.then_some("onnx")).collect()
+        }
+        OperatorKind::Learn(learn) if learn.learner.algorithm == Algorithm::BoostedTrees => vec!["boosting"],
+        OperatorKind::Score(_)
+        | OperatorKind::Bins(_)
+        | OperatorKind::Guard(_)
+        | OperatorKind::Learn(_)
+        | OperatorKind::Change(_) => {
+            vec![Feature::Learning.name()]
         }
         OperatorKind::Join(_) | OperatorKind::WindowJoin(_) | OperatorKind::TemporalJoin(_) => {
             vec![Feature::Joins.name()]

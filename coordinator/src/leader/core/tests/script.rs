@@ -332,8 +332,9 @@ impl Cluster {
                 Some(manifest) => format!("deploy from {}", manifest.epoch),
                 None => "deploy".into(),
             },
-            rpc::Command::Trigger { epoch } => format!("trigger {epoch}"),
+            rpc::Command::Trigger { epoch, .. } => format!("trigger {epoch}"),
             rpc::Command::Complete { epoch } => format!("complete {epoch}"),
+            rpc::Command::Prepare(assignment) => format!("prepare {}", assignment.generation),
             rpc::Command::Abort { epoch } => format!("abort {epoch}"),
             rpc::Command::Stop { drain } => format!("stop, drain {drain}"),
             rpc::Command::Cancel | rpc::Command::End => "cancel".into(),
@@ -536,7 +537,7 @@ impl Worker {
                 self.held.remove(id);
                 vec![rpc::Event::Stopped]
             }
-            rpc::Command::Trigger { epoch } if self.acks => {
+            rpc::Command::Trigger { epoch, .. } if self.acks => {
                 let Some((_, deploy)) = self.held.get(id) else { return Vec::new() };
                 let ack = |subtask: SubtaskId| {
                     let blob = self.state.clone();

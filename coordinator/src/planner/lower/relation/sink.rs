@@ -2,13 +2,14 @@
 
 use super::rel::Rel;
 use crate::planner::bind::bound::{Insert, Target};
-use crate::planner::logical::catalog::{Catalog, ColumnKind};
+use crate::planner::logical::catalog::{Catalog, ColumnKind, Table};
 use crate::planner::lower::graph::columns::identity;
 use crate::planner::lower::graph::{Graph, NodeId, Port, upsert};
 use crate::planner::text::error::{PlannerError, Span};
 use ef_proto::connector::{Changelog, Format, Given, SinkConnector, SourceCommon};
+use ef_proto::model::{CHAMPION, Reference, check_name};
 use ef_proto::place::Constraint;
-use ef_proto::plan::{Calc, OperatorKind, Sink};
+use ef_proto::plan::{Calc, Guard, OperatorKind, Score, Sink};
 use ef_proto::schema::{DataType, Schema};
 
 /// What is to be written, in the order in which the file names the targets.
@@ -91,6 +92,24 @@ fn plain(graph: &mut Graph, ports: Vec<Port>, schema: &Schema) -> Vec<Port> {
     vec![graph.add(kind, vec![ports], schema.clone(), false)]
 }
 
+/// The operator that counts the rows of a table of guards. The table's sink gets no rows.
+fn guard(table: &Table, changelog: bool) -> Result<Guard, PlannerError> {
+    let fields = table.sink_schema().fields;
+    let guards: Vec<String> = fields.iter().skip(2).map(|field| field.name.clone()).collect();
+    let wrong = |what: String| PlannerError::new(format!("table `{}`: {what}", table.name), table.span);
+    if guards.is_empty() || fields.iter().any(|field| field.ty != DataType::Int64) {
+        let hint = "accepted: version BIGINT, judged BIGINT, then a BIGINT for each guard, as in false_alerts BIGINT";
+        return Err(wrong("these are not the columns of a guard".into()).hint(hint));
+    }
+    guards.iter().try_for_each(|guard| check_name("guard", guard)).map_err(wrong)?;
+    if let Some(taken) = guards.iter().find(|guard| Score::GUARDS.contains(&guard.as_str())) {
+        return Err(wrong(format!("ML_PREDICT counts the guard `{taken}` itself")).hint("accepted: another name"));
+    }
+    let model = table.options.get("model").cloned().unwrap_or_default();
+    check_name("model", &model).map_err(wrong)?;
+    Ok(Guard { reference: Reference { model, alias: CHAMPION.into(), version: 0, optional: true }, guards, changelog })
+}
+
 impl Written {
     fn make(
         self,
@@ -122,6 +141,9 @@ impl Written {
                 }
                 _ => input.ports,
             });
+        }
+        if let Some(table) = catalog.tables.get(&sink.table).filter(|table| table.connector() == Guard::CONNECTOR) {
+            ports = vec![graph.add(OperatorKind::Guard(guard(table, with_op)?), vec![ports], schema.clone(), with_op)];
         }
         let schema = if with_op { schema.with_op() } else { schema };
         let port = graph.add(OperatorKind::Sink(sink), vec![ports], schema, with_op);

@@ -58,6 +58,23 @@ pub fn rewritten(
             let bitmap = name.replace("_CARDINALITY", "").to_lowercase();
             core(Builtin::BitmapCardinality, vec![aggregate(&bitmap, value.clone())?])
         }
+        ("ML_ACCURACY" | "ML_LOG_LOSS" | "ML_MAE" | "ML_RMSE", [label, prediction]) => {
+            let mean = aggregate("avg", core(Builtin::MlLoss, vec![string(name), label.clone(), prediction.clone()]))?;
+            if name == "ML_RMSE" { core(Builtin::Sqrt, vec![mean]) } else { mean }
+        }
+        ("ML_PRECISION" | "ML_RECALL" | "ML_F1" | "ML_ROC_AUC", [label, prediction, average @ ..])
+            if average.is_empty() || name != "ML_ROC_AUC" && average == [string("macro")] =>
+        {
+            let cell = core(Builtin::MlCell, vec![string(name), label.clone(), prediction.clone()]);
+            let average = average.first().cloned().unwrap_or_else(|| string("binary"));
+            core(Builtin::MlMetric, vec![string(name), aggregate("ml_counts", cell)?, average])
+        }
+        ("ML_PRECISION" | "ML_RECALL" | "ML_F1", _) => {
+            return wrong(name, &format!("{name}(label, prediction [, 'macro'])"));
+        }
+        ("ML_ACCURACY" | "ML_LOG_LOSS" | "ML_MAE" | "ML_RMSE" | "ML_ROC_AUC", _) => {
+            return wrong(name, &format!("{name}(label, prediction)"));
+        }
         _ => return Ok(None),
     }))
 }

@@ -10,6 +10,7 @@ mod json;
 mod library;
 mod maps;
 mod math;
+pub mod metrics;
 mod nested;
 mod objects;
 mod own;
@@ -30,6 +31,7 @@ use super::node::Node;
 use super::value::Kernel;
 use crate::error::{Error, Result};
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar};
+use ef_proto::features::Feature;
 use ef_proto::function::marks::{JSON_TEXT, VOLATILE};
 use ef_proto::function::module::of_reference;
 use ef_proto::function::{Builtin, Family};
@@ -106,6 +108,7 @@ pub fn feature_of(function_name: &str) -> Option<&'static str> {
     }
     match Builtin::by_name(function_name) {
         Some(Builtin::Split) => None,
+        Some(builtin) if builtin.family() == Family::Metrics => Some(Feature::Learning.name()),
         Some(builtin) => matches!(builtin.family(), Family::Regex).then_some("regex"),
         None => standard::by_name(function_name).is_none().then_some("functions"),
     }
@@ -193,6 +196,8 @@ fn kernel(
         Family::Objects => objects::kernel(builtin, ty, literals, types.len()),
         Family::Percentile => percentile::kernel(builtin, types),
         Family::Bitmaps => bitmaps::kernel(builtin, types),
+        Family::Metrics if !Feature::Learning.is_built() => Err(Feature::Learning.missing().message),
+        Family::Metrics => metrics::kernel(builtin, types, literals),
         Family::Time => time::kernel(builtin, types, ty, literals),
     }
 }

@@ -38,7 +38,7 @@ fn op() -> impl Strategy<Value = Op> {
         6 => Just(deploy()),
         2 => Just(Command::Cancel),
         1 => Just(Command::End),
-        3 => epoch().prop_map(|epoch| Command::Trigger { epoch }),
+        3 => epoch().prop_map(|epoch| Command::Trigger { epoch, generation: 0 }),
         2 => epoch().prop_map(|epoch| Command::Complete { epoch }),
         1 => epoch().prop_map(|epoch| Command::Abort { epoch }),
         1 => any::<bool>().prop_map(|drain| Command::Stop { drain }),
@@ -131,7 +131,7 @@ impl World {
                 *over = (*over).max(*epoch);
                 self.wanted.retain(|(of, epoch, _)| of != id || *epoch > self.over[id]);
             }
-            Command::Trigger { .. } | Command::Stop { .. } => {}
+            Command::Trigger { .. } | Command::Prepare(_) | Command::Stop { .. } => {}
         }
     }
 

@@ -1,0 +1,127 @@
+//! `efctl model …`: the registry of models, behind the coordinator or with `--registry` in a directory.
+
+mod change;
+#[cfg(feature = "small")]
+mod files;
+#[cfg(feature = "small")]
+mod samples;
+
+use super::describe::{self, Output};
+use super::exit::Exit;
+use super::get;
+use super::session::Session;
+use clap::Subcommand;
+use ef_client::remote::Models;
+use ef_client::show::models;
+use ef_proto::model::CHAMPION;
+use ef_registry::Registry;
+use std::path::PathBuf;
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Use the registry in this directory or bucket, as `efctl run` does, and no coordinator
+    #[arg(long, global = true, value_name = "DIR|URL")]
+    registry: Option<String>,
+    #[command(subcommand)]
+    what: What,
+}
+
+#[derive(Subcommand)]
+enum What {
+    /// Store an ONNX file as the next version; the first one becomes the champion
+    #[cfg(feature = "small")]
+    Register(files::Register),
+    /// List the models
+    #[command(visible_alias = "ls")]
+    List {
+        #[arg(short, long, value_enum, default_value = "table")]
+        output: get::Format,
+    },
+    /// Show a model's versions, which job scores with which, and what the guards have counted
+    Describe {
+        model: String,
+        #[arg(short, long, value_enum, default_value = "text")]
+        output: Output,
+    },
+    /// Show what was changed, when, by whom and why
+    History {
+        model: String,
+        /// So many of the newest entries, at most 1000
+        #[arg(long, value_name = "N", default_value_t = 50)]
+        last: u32,
+        #[arg(short, long, value_enum, default_value = "table")]
+        output: get::Format,
+    },
+    /// Make a version the champion: jobs switch at their next barrier
+    Promote(change::Promote),
+    /// Try a version step by step; guards promote it or take it back
+    Rollout(Box<change::Rollout>),
+    /// End the rollout, or go back to the champion before
+    Rollback(change::Common),
+    /// Write a version's ONNX file
+    Pull {
+        model: String,
+        /// A number or an alias
+        #[arg(default_value = CHAMPION)]
+        version: String,
+        /// Default: MODEL-NUMBER.onnx
+        #[arg(short, long, value_name = "FILE")]
+        output: Option<PathBuf>,
+    },
+    /// Print what a version says of the rows of a CSV file, as a JSON object for each
+    #[cfg(feature = "small")]
+    Test(files::Test),
+}
+
+impl Args {
+    pub fn changes(&self) -> bool {
+        let reads =
+            matches!(self.what, What::List { .. } | What::Describe { .. } | What::History { .. } | What::Pull { .. });
+        !reads && self.registry.is_none()
+    }
+}
+
+fn open(args: &Args, session: &Session) -> Result<Models, Exit> {
+    let Some(location) = &args.registry else { return Ok(Models::Cluster(session.client.clone())) };
+    #[cfg(feature = "small")]
+    let creates = matches!(args.what, What::Register(_));
+    #[cfg(not(feature = "small"))]
+    let creates = false;
+    if !creates && !location.contains("://") && !std::path::Path::new(location).is_dir() {
+        return Err(Exit::NotFound(format!("--registry {location}: there is no such directory")));
+    }
+    let (registry, by) = (Registry::open(location, &Default::default())?, std::env::var("USER").unwrap_or_default());
+    Ok(Models::Own { registry, by, now_ms: session.now_ms() })
+}
+
+pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
+    let (registry, now_ms) = (open(&args, session)?, session.now_ms());
+    match args.what {
+        #[cfg(feature = "small")]
+        What::Register(args) => files::register(args, &registry, session).await,
+        #[cfg(feature = "small")]
+        What::Test(args) => files::test(args, &registry, session).await,
+        What::List { output } => {
+            let all = registry.list().await?;
+            get::list("models", &all, output, |_| models::list(&all, now_ms), session)
+        }
+        What::Describe { model, output } => {
+            let found = registry.describe(&model).await?;
+            session.print(&describe::shown(&found, output, |found| models::describe(found, now_ms)))
+        }
+        What::History { model, last, output } => {
+            let changes = registry.history(&model, last).await?;
+            get::list("changes", &changes, output, |_| models::history(&changes), session)
+        }
+        What::Promote(args) => change::promote(args, &registry, session).await,
+        What::Rollout(args) => change::roll_out(*args, &registry, session).await,
+        What::Rollback(args) => change::roll_back(args, &registry, session).await,
+        What::Pull { model, version, output } => {
+            let version = registry.version(&model, &version).await?;
+            let path = output.unwrap_or_else(|| format!("{model}-{}.onnx", version.number).into());
+            let written = std::fs::write(&path, registry.file(&version).await?);
+            written.map_err(|error| Exit::Failed(format!("cannot write {}: {error}", path.display())))?;
+            session.line(format_args!("version {} of `{model}` written to {}", version.number, path.display()))
+        }
+    }
+}

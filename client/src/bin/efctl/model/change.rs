@@ -1,0 +1,184 @@
+//! `efctl model promote|rollout|rollback`, and waiting for what follows from them.
+
+use crate::describe::{Output, shown};
+use crate::exit::Exit;
+use crate::session::Session;
+use crate::wait::{self, Wait};
+use ef_client::remote::{Client, Models};
+use ef_client::show::{human, models};
+use ef_proto::model::CHAMPION;
+use ef_proto::wire::generated::control::{ChangeModelRequest, ModelChange, ModelDescription, ModelRequest, ModelUse};
+use ef_registry::changes::champion;
+use std::ops::ControlFlow::{Break, Continue};
+
+#[derive(clap::Args)]
+pub struct Common {
+    model: String,
+    /// Why, for the history
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    /// Say what would change, and change nothing
+    #[arg(long, conflicts_with = "wait")]
+    dry_run: bool,
+    #[command(flatten)]
+    wait: Wait,
+    #[arg(short, long, value_enum, default_value = "text")]
+    output: Output,
+}
+
+#[derive(clap::Args)]
+pub struct Promote {
+    #[command(flatten)]
+    common: Common,
+    /// A number or an alias
+    version: String,
+    /// Move this alias
+    #[arg(long, default_value = CHAMPION)]
+    alias: String,
+}
+
+#[derive(clap::Args)]
+pub struct Rollout {
+    #[command(flatten)]
+    common: Common,
+    /// A number or an alias
+    version: String,
+    /// canary (default) ends by itself; ab and shadow last until you promote or roll back
+    #[arg(long, value_parser = ["canary", "ab", "shadow"])]
+    mode: Option<String>,
+    /// Shares of the keys (default: shadow,10%,50%,100%)
+    #[arg(long, value_name = "SHARES")]
+    steps: Option<String>,
+    /// Waves of sites, each a selector or a share, as in 'plant=a;50%'
+    #[arg(long, value_name = "WAVES")]
+    sites: Option<String>,
+    /// The least time of a step (default: 30min)
+    #[arg(long, value_name = "TIME")]
+    every: Option<String>,
+    /// Rows of the candidate that each guard needs in each step (default: 1000)
+    #[arg(long, value_name = "N")]
+    min_rows: Option<String>,
+    /// The guards that decide (default: errors, and those of tables on 'model-guard')
+    #[arg(long, value_name = "NAMES")]
+    guard: Option<String>,
+    /// The rise of a guard's rate that matters (default: 2%)
+    #[arg(long, value_name = "SHARE")]
+    harm: Option<String>,
+}
+
+pub async fn promote(args: Promote, registry: &Models, session: &mut Session) -> Result<(), Exit> {
+    let Promote { common, version, alias } = args;
+    let version = registry.version(&common.model, &version).await?.number;
+    let request = ChangeModelRequest { action: "promote".into(), version, alias: alias.clone(), ..Default::default() };
+    change(&common, request, registry, session).await?;
+    switched(&common, &alias, registry, session).await
+}
+
+pub async fn roll_back(args: Common, registry: &Models, session: &mut Session) -> Result<(), Exit> {
+    change(&args, ChangeModelRequest { action: "rollback".into(), ..Default::default() }, registry, session).await?;
+    switched(&args, CHAMPION, registry, session).await
+}
+
+pub async fn roll_out(args: Rollout, registry: &Models, session: &mut Session) -> Result<(), Exit> {
+    let Rollout { common, version, mode, steps, sites, every, min_rows, guard, harm } = args;
+    let given = ef_registry::rollout::OPTIONS.into_iter().zip([mode, steps, sites, every, min_rows, guard, harm]);
+    let options = given.filter_map(|(name, value)| Some((name.to_string(), value?))).collect();
+    let version = registry.version(&common.model, &version).await?.number;
+    let request = ChangeModelRequest { action: "rollout".into(), version, options, ..Default::default() };
+    let started = change(&common, request, registry, session).await?.number;
+    let has_ended = |model: &ModelDescription| models::state(model).rollout.is_none_or(|rollout| rollout.id != started);
+    let goes_on = |model: &ModelDescription| format!("the rollout waits for {}", human::line(&model.waits));
+    let Some(model) = until(&common, registry, session, has_ended, goes_on).await? else { return Ok(()) };
+    let changes =
+        registry.history(&common.model, model.change.as_ref().map_or(0, |last| last.number - started)).await?;
+    let is_its = |change: &ModelChange| change.state.as_ref().is_some_and(|state| state.rollout.is_some());
+    changes.iter().take_while(|change| is_its(change)).for_each(|step| session.tell(human::line(&step.message)));
+    let end = changes.into_iter().find(|change| !is_its(change)).unwrap_or_default();
+    match end.state.as_ref().and_then(champion) == Some(version) {
+        true => session.print(&shown(&end, common.output, |end| format!("{}\n", human::line(&end.message)))),
+        false => Err(Exit::Failed(human::line(&end.message))),
+    }
+}
+
+async fn change(
+    args: &Common,
+    request: ChangeModelRequest,
+    registry: &Models,
+    session: &mut Session,
+) -> Result<ModelChange, Exit> {
+    let Common { model, reason, dry_run, wait, output } = args;
+    if wait.is_wanted() && matches!(registry, Models::Own { .. }) {
+        return Err(Exit::Usage(
+            "--wait needs a coordinator, which knows the jobs; `efctl run --listen` is one".into(),
+        ));
+    }
+    let reason = reason.clone().unwrap_or_default();
+    let changed =
+        registry.change(ChangeModelRequest { model: model.clone(), reason, dry_run: *dry_run, ..request }).await?;
+    let line = |it: &ModelChange| format!("model `{model}`: {}{}\n", human::line(&it.message), wait::dry(*dry_run));
+    session.print(&shown(&changed, *output, line))?;
+    Ok(changed)
+}
+
+/// With `--wait`: the model when `is_done`.
+async fn until(
+    args: &Common,
+    registry: &Models,
+    session: &mut Session,
+    is_done: impl Fn(&ModelDescription) -> bool,
+    goes_on: impl FnOnce(&ModelDescription) -> String,
+) -> Result<Option<ModelDescription>, Exit> {
+    let (Models::Cluster(client), true) = (registry, args.wait.is_wanted()) else { return Ok(None) };
+    let look = async |client: &Client| {
+        let model = client.describe_model(ModelRequest { model: args.model.clone() }).await?;
+        Ok(if is_done(&model) { Break(model) } else { Continue(model) })
+    };
+    let interrupted = format!("the change goes on; `efctl model describe {}` shows it", args.model);
+    let waited = session.unless_interrupted(interrupted, client.until(args.wait.limit(), look)).await?;
+    wait::reached(waited, args.wait, goes_on).map(Some)
+}
+
+/// With `--wait`: until every job that follows the alias has its version, has refused it, or is at a site that is away.
+async fn switched(args: &Common, alias: &str, registry: &Models, session: &mut Session) -> Result<(), Exit> {
+    let reference = format!("{}@{alias}", args.model);
+    let open = |model: &ModelDescription| -> Vec<ModelUse> {
+        let state = models::state(model);
+        let (wanted, candidate) = (state.aliases.get(alias).copied(), state.rollout.map_or(0, |it| it.candidate));
+        let has_it = |used: &ModelUse| Some(used.version) == wanted && [0, candidate].contains(&used.candidate);
+        model.uses.iter().filter(|used| used.reference == reference && !has_it(used)).cloned().collect()
+    };
+    let refuses = |model: &ModelDescription, used: &ModelUse| {
+        let wanted = models::state(model).aliases.get(alias).copied().unwrap_or(0);
+        // The use may still tell of an earlier version.
+        used.state == "REFUSED" && used.reason.contains(&format!("version {wanted} of"))
+    };
+    let is_done =
+        |model: &ModelDescription| open(model).iter().all(|used| used.state == "AWAY" || refuses(model, used));
+    let goes_on = |model: &ModelDescription| {
+        let waiting =
+            open(model).into_iter().map(|used| format!("{} is {} {}", models::user(&used), used.state, used.reason));
+        human::line(waiting.take(3).collect::<Vec<_>>().join("; ").trim_end())
+    };
+    let Some(model) = until(args, registry, session, is_done, goes_on).await? else { return Ok(()) };
+    let open = open(&model);
+    for used in model.uses.iter().filter(|used| used.reference == reference && used.scores) {
+        let ModelUse { version, generation, since_epoch, .. } = used;
+        match open.contains(used) {
+            true if used.state == "AWAY" => {
+                session.tell(format_args!("{} follows when it is back", models::user(used)))
+            }
+            true => {}
+            false => session.tell(format_args!(
+                "{} has version {version}: generation {generation}, after checkpoint {since_epoch}",
+                models::user(used)
+            )),
+        }
+    }
+    open.iter().find(|used| refuses(&model, used)).map_or(Ok(()), |used| {
+        let (user, reason, name) = (models::user(used), human::line(&used.reason), &args.model);
+        Err(Exit::Failed(format!(
+            "{user} keeps version {}: {reason}; `efctl model rollback {name}` undoes the change",
+            used.version
+        )))
+    })
+}

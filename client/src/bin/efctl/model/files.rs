@@ -1,0 +1,149 @@
+//! `efctl model register|test`, which open a model's file in this process.
+
+use super::samples::{self, Columns};
+use crate::describe::{Output, shown};
+use crate::exit::Exit;
+use crate::session::Session;
+use crate::wait;
+use ef_client::remote::Models;
+use ef_proto::error::Error;
+use ef_proto::wire::generated::control::ModelVersion;
+use ef_registry::{FILE_BYTES_MAX, profile};
+use ef_worker::model::{Runner, trial};
+use serde_json::Value;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+#[derive(clap::Args)]
+pub struct Register {
+    model: String,
+    /// The ONNX file
+    file: PathBuf,
+    /// A CSV file with rows like those that the model was made from: ML_DRIFT compares with them
+    #[arg(long, value_name = "FILE", requires = "columns")]
+    profile: Option<PathBuf>,
+    /// The columns of that file that are the model's inputs, in their order
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "profile")]
+    columns: Vec<String>,
+    /// Refuse the file unless its scores of those rows are those of this version
+    #[arg(long, value_name = "VERSION", requires = "profile")]
+    like: Option<String>,
+    /// The largest difference that --like accepts
+    #[arg(long, value_name = "NUMBER", default_value_t = 0.02, requires = "like")]
+    tolerance: f64,
+    /// Check the file, and store nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[arg(short, long, value_enum, default_value = "text")]
+    output: Output,
+}
+
+#[derive(clap::Args)]
+pub struct Test {
+    model: String,
+    /// A number or an alias
+    version: String,
+    /// A CSV file with a header
+    rows: PathBuf,
+    /// The columns that are the model's inputs, in their order (default: those of the version's profile)
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    columns: Vec<String>,
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, Exit> {
+    let (mut bytes, failed) = (Vec::new(), |error| Exit::Usage(format!("cannot read {}: {error}", path.display())));
+    let file = std::fs::File::open(path).map_err(failed)?;
+    // A pipe has no length.
+    let length = file.metadata().map_err(failed)?.len();
+    if length > FILE_BYTES_MAX
+        || file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)? as u64 > FILE_BYTES_MAX
+    {
+        return Err(Exit::Usage(format!(
+            "{} is larger than {} MB, the most for a model",
+            path.display(),
+            FILE_BYTES_MAX >> 20
+        )));
+    }
+    Ok(bytes)
+}
+
+pub async fn register(args: Register, registry: &Models, session: &mut Session) -> Result<(), Exit> {
+    let Register { model, file: path, profile, columns, like, tolerance, dry_run, output } = args;
+    ef_proto::model::check_name("model", &model).map_err(Exit::Usage)?;
+    let file = read(&path)?;
+    let unfit = |error: Error| Exit::from(Error::new(error.code, format!("{}: {error}", path.display())));
+    let signature = trial::check(None, &file).map_err(unfit)?;
+    let rows = profile.map(|profile| samples::read(&profile, &columns)).transpose()?.unwrap_or_default();
+    let runner = (!columns.is_empty()).then(|| Runner::of_learner(&file, columns.len())).transpose().map_err(unfit)?;
+    if let (Some(like), Some(runner)) = (like, runner) {
+        let other = registry.version(&model, &like).await?;
+        let difference =
+            difference(&runner, &Runner::of_learner(&registry.file(&other).await?, columns.len())?, &rows)?;
+        let found = format!("its scores differ from those of version {} by up to {difference:.6}", other.number);
+        if difference.is_nan() || difference > tolerance {
+            return Err(Exit::Failed(format!("{} is not registered: {found}; accepted: {tolerance}", path.display())));
+        }
+        session.tell(found);
+    }
+    let of_column = |(at, name): (usize, &String)| profile::of(name, rows.iter().filter_map(|row| row[at]).collect());
+    let profile = columns.iter().enumerate().map(of_column).collect();
+    let source = path.file_name().unwrap_or_default().to_string_lossy().into();
+    let version = ModelVersion { model: model.clone(), source, signature, profile, ..ModelVersion::default() };
+    let stored = registry.register(version, file, dry_run).await?;
+    let next = match stored.number {
+        1 => "it is the champion".to_string(),
+        number => format!("`efctl model rollout {model} {number}` tries it"),
+    };
+    let line =
+        |it: &ModelVersion| format!("version {} of `{model}` registered{}; {next}\n", it.number, wait::dry(dry_run));
+    session.print(&shown(&stored, output, line))
+}
+
+/// The largest difference between the scores of two versions. Labels are left out: they flip at any small difference.
+fn difference(new: &Runner, old: &Runner, rows: &Columns) -> Result<f64, Exit> {
+    let scores = |runner: &Runner, row: &[f64]| -> Result<Vec<f64>, Error> {
+        let outputs = runner.outputs_of(row)?.into_iter().flat_map(|(_, values)| values);
+        // JSON has null for a score that is not finite.
+        Ok(outputs
+            .filter(|value| value.is_f64() || value.is_null())
+            .map(|value| value.as_f64().unwrap_or(f64::NAN))
+            .collect())
+    };
+    let mut most = None;
+    for row in rows.iter().filter_map(|row| row.iter().copied().collect::<Option<Vec<f64>>>()) {
+        let (new, old) = (scores(new, &row)?, scores(old, &row)?);
+        if new.len() != old.len() || new.is_empty() {
+            return Err(Exit::Failed(format!(
+                "--like: the file gives {} scores for a row, the version {}",
+                new.len(),
+                old.len()
+            )));
+        }
+        most = new.iter().zip(old).map(|(new, old)| (new - old).abs()).chain(most).max_by(f64::total_cmp);
+    }
+    most.ok_or_else(|| Exit::Usage("--like: no row of the profile has all its columns".into()))
+}
+
+pub async fn test(args: Test, registry: &Models, session: &mut Session) -> Result<(), Exit> {
+    let Test { model, version, rows, mut columns } = args;
+    let version = registry.version(&model, &version).await?;
+    if columns.is_empty() {
+        columns.extend(version.profile.iter().map(|feature| feature.name.clone()));
+    }
+    if columns.is_empty() {
+        let signature = ef_client::show::human::line(&version.signature);
+        return Err(Exit::Usage(format!(
+            "--columns is missing: the version has no profile that names its inputs, {signature}"
+        )));
+    }
+    let runner = Runner::of_learner(&registry.file(&version).await?, columns.len())?;
+    for (number, row) in (1..).zip(samples::read(&rows, &columns)?) {
+        let outputs = row.into_iter().collect::<Option<Vec<f64>>>().map(|row| runner.outputs_of(&row)).transpose()?;
+        let value = |(name, mut values): (String, Vec<Value>)| {
+            (name, if values.len() == 1 { values.remove(0) } else { values.into() })
+        };
+        let fields = [("row".to_string(), number.into())].into_iter().chain(outputs.into_iter().flatten().map(value));
+        session.line(Value::Object(fields.collect()))?;
+    }
+    Ok(())
+}

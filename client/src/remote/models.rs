@@ -1,0 +1,108 @@
+//! A registry of models, wherever it is: behind a coordinator, or in a directory or bucket that this process opens.
+
+use super::{Client, Kind, MESSAGE_BYTES_MAX, error_of};
+use crate::remote::peer::Connection;
+use ef_proto::error::Error;
+use ef_proto::wire::generated::control::models_client::ModelsClient;
+use ef_proto::wire::generated::control::*;
+use ef_registry::{PART_BYTES, Registry, sha256};
+use std::sync::Arc;
+
+pub enum Models {
+    Cluster(Client),
+    /// `by` and `now_ms` are for the history.
+    Own {
+        registry: Registry,
+        by: String,
+        now_ms: u64,
+    },
+}
+
+pub(super) fn service(connection: Connection) -> ModelsClient<Connection> {
+    ModelsClient::new(connection).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+impl Models {
+    /// Stores a file as the next version. `version` has its model, its source, its signature and its profile.
+    pub async fn register(&self, version: ModelVersion, file: Vec<u8>, dry_run: bool) -> Result<ModelVersion, Error> {
+        let version = ModelVersion { sha256: sha256(&file), bytes: file.len() as u64, ..version };
+        let client = match self {
+            Models::Cluster(client) => client,
+            Models::Own { registry, by, now_ms } => {
+                return registry
+                    .register(ModelVersion { by: by.clone(), at_ms: *now_ms, ..version }, file.into(), dry_run)
+                    .await;
+            }
+        };
+        let (request, file) = (RegisterRequest { version: Some(version), dry_run }, Arc::new(file));
+        let upload = |connection| {
+            let (first, file) = (RegisterPart { request: Some(request.clone()), data: Vec::new() }, file.clone());
+            let starts = (0..if dry_run { 0 } else { file.len() }).step_by(PART_BYTES);
+            let data = starts.map(move |start| file[start..file.len().min(start + PART_BYTES)].to_vec());
+            let parts = std::iter::once(first).chain(data.map(|data| RegisterPart { request: None, data }));
+            async move { service(connection).register(tokio_stream::iter(parts)).await }
+        };
+        let answer = client.call(Kind::Change, upload).await?.message().await.map_err(|status| error_of(&status))?;
+        answer.ok_or_else(|| Error::corrupt("the coordinator has not said which version the file is"))
+    }
+
+    /// The file of a version, checked.
+    pub async fn file(&self, version: &ModelVersion) -> Result<Vec<u8>, Error> {
+        let client = match self {
+            Models::Cluster(client) => client,
+            Models::Own { registry, .. } => return Ok(registry.file(&version.sha256).await?.into()),
+        };
+        let pull = |connection| {
+            let request = PullRequest { sha256: version.sha256.clone(), offset: 0 };
+            async move { service(connection).pull(request).await }
+        };
+        let (mut parts, mut file) = (client.call(Kind::Read, pull).await?, Vec::new());
+        while let Some(part) = parts.message().await.map_err(|status| error_of(&status))? {
+            file.extend(part.data);
+        }
+        match sha256(&file) == version.sha256 {
+            true => Ok(file),
+            false => {
+                Err(Error::corrupt(format!("version {} of `{}` has arrived damaged", version.number, version.model)))
+            }
+        }
+    }
+
+    pub async fn list(&self) -> Result<Vec<ModelDescription>, Error> {
+        match self {
+            Models::Cluster(client) => Ok(client.list_models(ListModelsRequest {}).await?.models),
+            Models::Own { registry, .. } => registry.list().await,
+        }
+    }
+
+    pub async fn describe(&self, model: &str) -> Result<ModelDescription, Error> {
+        match self {
+            Models::Cluster(client) => client.describe_model(ModelRequest { model: model.into() }).await,
+            Models::Own { registry, .. } => registry.describe(model).await,
+        }
+    }
+
+    /// `version`: a number or an alias.
+    pub async fn version(&self, model: &str, version: &str) -> Result<ModelVersion, Error> {
+        match self {
+            Models::Cluster(client) => {
+                client.get_version(VersionRequest { model: model.into(), version: version.into() }).await
+            }
+            Models::Own { registry, .. } => registry.find(model, version).await,
+        }
+    }
+
+    pub async fn history(&self, model: &str, most: u32) -> Result<Vec<ModelChange>, Error> {
+        match self {
+            Models::Cluster(client) => Ok(client.history(HistoryRequest { model: model.into(), most }).await?.changes),
+            Models::Own { registry, .. } => registry.history(model, most).await,
+        }
+    }
+
+    pub async fn change(&self, request: ChangeModelRequest) -> Result<ModelChange, Error> {
+        match self {
+            Models::Cluster(client) => client.change_model(request).await,
+            Models::Own { registry, by, now_ms } => registry.change(&request, by, *now_ms).await,
+        }
+    }
+}

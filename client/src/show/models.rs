@@ -1,0 +1,99 @@
+//! Models, their versions and their history, as a person reads them.
+
+use super::describe::Page;
+use super::human::{self, or_nothing, since, timestamp};
+use super::table::{Table, fixed};
+use ef_proto::model::{CHAMPION, shown_share};
+use ef_proto::wire::generated::control::{ModelChange, ModelDescription, ModelState, ModelUse};
+use ef_registry::rollout;
+
+pub fn state(model: &ModelDescription) -> ModelState {
+    model.change.as_ref().and_then(|change| change.state.clone()).unwrap_or_default()
+}
+
+/// A dash for 0, which is no version.
+fn number(version: u32) -> String {
+    if version == 0 { or_nothing("") } else { version.to_string() }
+}
+
+pub fn list(models: &[ModelDescription], now_ms: u64) -> Table {
+    Table::of(models, |model| {
+        let ModelState { aliases, rollout, .. } = state(model);
+        vec![
+            fixed("NAME", &model.name),
+            fixed("CHAMPION", number(aliases.get(CHAMPION).copied().unwrap_or(0))),
+            fixed("CANDIDATE", number(rollout.map_or(0, |rollout| rollout.candidate))),
+            fixed("NEWEST", number(model.versions.last().map_or(0, |version| version.number))),
+            fixed("USES", model.uses.iter().filter(|used| used.scores).count()),
+            fixed("CHANGED", since(now_ms, model.change.as_ref().map_or(0, |change| change.at_ms))),
+        ]
+    })
+}
+
+pub fn history(changes: &[ModelChange]) -> Table {
+    Table::of(changes, |change| {
+        vec![
+            fixed("ENTRY", change.number),
+            fixed("TIME", timestamp(change.at_ms)),
+            fixed("KIND", &change.kind),
+            fixed("BY", or_nothing(&change.by)),
+            fixed("MESSAGE", &change.message),
+        ]
+    })
+}
+
+/// ``job `alerts` at site `plant-a` ``.
+pub fn user(used: &ModelUse) -> String {
+    let at = if used.site.is_empty() { String::new() } else { format!(" at site `{}`", used.site) };
+    human::line(&format!("job `{}`{at}", used.job))
+}
+
+pub fn describe(model: &ModelDescription, now_ms: u64) -> String {
+    let (mut page, ModelState { aliases, rollout, .. }) = (Page::default(), state(model));
+    let text = |text: &str| or_nothing(&human::line(text));
+    page.fields([
+        ("Name", text(&model.name)),
+        ("Graph", text(model.versions.last().map_or("", |version| &version.signature))),
+        ("Last change", text(model.change.as_ref().map_or("", |change| &change.message))),
+        ("Rollout", text(&rollout.as_ref().map(rollout::shown).unwrap_or_default())),
+        ("Waits for", text(&model.waits)),
+    ]);
+    let versions = Table::of(&model.versions, |version| {
+        let names = aliases.iter().filter(|(_, number)| **number == version.number).map(|(alias, _)| alias.as_str());
+        vec![
+            fixed("VERSION", version.number),
+            fixed("ALIASES", or_nothing(&names.collect::<Vec<_>>().join(","))),
+            fixed("AGE", since(now_ms, version.at_ms)),
+            fixed("SIZE", human::size(version.bytes)),
+            fixed("SHA256", version.sha256.chars().take(12).collect::<String>()),
+            fixed("BY", or_nothing(&version.by)),
+            fixed("SOURCE", or_nothing(&version.source)),
+        ]
+    });
+    page.table("Versions", &versions);
+    let uses = Table::of(model.uses.iter().filter(|used| used.scores), |used| {
+        let candidate = (used.candidate > 0).then(|| format!("{} {}", used.candidate, shown_share(used.share)));
+        vec![
+            fixed("JOB", &used.job),
+            fixed("SITE", or_nothing(&used.site)),
+            fixed("VERSION", number(used.version)),
+            fixed("CANDIDATE", or_nothing(&candidate.unwrap_or_default())),
+            fixed("AFTER-CHECKPOINT", used.since_epoch),
+            fixed("STATE", &used.state),
+            fixed("REASON", or_nothing(&used.reason)),
+        ]
+    });
+    page.table("Uses", &uses);
+    let is_shown = |number: u32| model.versions.iter().any(|version| version.number == number);
+    let guards = Table::of(model.tallies.iter().filter(|tally| is_shown(tally.version)), |tally| {
+        vec![
+            fixed("VERSION", tally.version),
+            fixed("GUARD", &tally.guard),
+            fixed("ROWS", tally.rows),
+            fixed("COUNTED", tally.bad),
+            fixed("SHARE", format_args!("{:.2}%", 100.0 * tally.bad as f64 / tally.rows.max(1) as f64)),
+        ]
+    });
+    page.table("Guards", &guards);
+    page.into()
+}

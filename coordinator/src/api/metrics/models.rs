@@ -1,0 +1,54 @@
+//! The figures of models: the versions in use, and what guards have counted of each version.
+
+use super::Page;
+use crate::models::View;
+use ef_proto::plan::Guard;
+use ef_proto::wire::generated::control::{ModelUse, Tally};
+use std::collections::BTreeMap;
+
+/// Names that the other families have: a guard of such a name has only its row in `bad_rows_total`.
+const TAKEN: [&str; 2] = ["judged_rows", "bad_rows"];
+
+pub(super) fn write(page: &mut Page, View { uses, tallies, .. }: &View) {
+    if uses.is_empty() {
+        return;
+    }
+    let mut of_uses = |name: &str, help: &str, value: fn(&ModelUse) -> u32| {
+        page.family(name, "gauge", help);
+        for used in uses.iter().filter(|used| used.scores) {
+            let labels =
+                [("model", &*used.model), ("reference", &used.reference), ("name", &used.job), ("site", &used.site)];
+            page.sample(name, &labels, value(used));
+        }
+    };
+    of_uses("edgeflow_model_version", "The version that a job scores with; 0: none.", |used| used.version);
+    of_uses("edgeflow_model_candidate_version", "The version that is tried beside it; 0: none.", |used| used.candidate);
+    of_uses("edgeflow_model_behind", "1 while the job lacks the versions that it is to have.", |used| {
+        (used.state != "CURRENT").into()
+    });
+    let mut of_tallies = |name: &str, kind: &str, help: &str, tallies: &[&Tally], value: fn(&Tally) -> f64| {
+        page.family(name, kind, help);
+        for tally in tallies {
+            let labels = [("model", &*tally.model), ("version", &tally.version.to_string()), ("guard", &tally.guard)];
+            page.sample(name, &labels, value(tally));
+        }
+    };
+    let all: Vec<&Tally> = tallies.iter().collect();
+    of_tallies("edgeflow_model_judged_rows_total", "counter", "Rows that a guard has judged.", &all, |it| {
+        it.rows as f64
+    });
+    of_tallies("edgeflow_model_bad_rows_total", "counter", "Rows that a guard has counted.", &all, |it| it.bad as f64);
+    let mut by_guard: BTreeMap<String, Vec<&Tally>> = BTreeMap::new();
+    for tally in tallies {
+        // A site's report may have any name.
+        let name = tally.guard.replace(|c: char| !c.is_ascii_alphanumeric(), "_").to_lowercase();
+        by_guard.entry(name).or_default().push(tally);
+    }
+    for (name, tallies) in by_guard.iter().filter(|(name, _)| !TAKEN.contains(&name.as_str())) {
+        let help = "Rows that the guard of this name has counted.";
+        of_tallies(&format!("edgeflow_model_{name}_total"), "counter", help, tallies, |it| it.bad as f64);
+    }
+    let (wrong, help) =
+        (by_guard.remove(Guard::WRONG).unwrap_or_default(), "The share of judged rows that are not `wrong`.");
+    of_tallies("edgeflow_model_accuracy", "gauge", help, &wrong, |it| 1.0 - it.bad as f64 / it.rows as f64);
+}

@@ -1,0 +1,245 @@
+//! The gRPC services of models: the registry for people, and its versions for sites.
+
+use super::guard;
+use crate::access::{Caller, Right};
+use crate::leader::Handle;
+use crate::models::Models;
+use crate::workers::closed;
+use bytes::Bytes;
+use ef_proto::error::{Code, Error};
+use ef_proto::model::{Reference, check_name};
+use ef_proto::wire::generated::control::*;
+use ef_registry::{FILE_BYTES_MAX, PART_BYTES, Registry};
+use ef_tls::Role;
+use prost::Message;
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::{Mutex, Semaphore, mpsc, watch};
+use tokio::time::timeout;
+use tokio_stream::Stream;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+type Result<T> = std::result::Result<Response<T>, Status>;
+type Parts = Pin<Box<dyn Stream<Item = std::result::Result<FilePart, Status>> + Send>>;
+
+/// What is said of a version beside its file.
+const VERSION_BYTES_MAX: usize = 512 << 10;
+
+/// The report of a site, with thousands of sites below it.
+pub const REPORT_BYTES_MAX: usize = 16 << 20;
+
+/// The longest pause in an upload.
+const SILENCE: Duration = Duration::from_secs(60);
+
+/// Files that are uploaded at once: each is in memory.
+static UPLOADS: Semaphore = Semaphore::const_new(2);
+
+/// Files that are being sent. A new version goes to all sites at once, and is in memory once.
+static SENT: Mutex<BTreeMap<String, Weak<Bytes>>> = Mutex::const_new(BTreeMap::new());
+
+static STREAMS: AtomicU64 = AtomicU64::new(0);
+
+#[derive(Clone)]
+pub struct Service {
+    pub handle: Handle,
+    /// None: the process has no registry.
+    pub models: Option<Models>,
+    pub closing: watch::Receiver<bool>,
+}
+
+impl Service {
+    fn open<T>(&self, request: Request<T>) -> std::result::Result<(Models, Caller, T), Error> {
+        let models = self.models.clone().ok_or_else(|| Error::invalid("this process has no registry of models"))?;
+        Ok((models, guard::by(&self.handle, request.extensions()).caller().clone(), request.into_inner()))
+    }
+
+    async fn file(&self, request: Request<PullRequest>) -> Result<Parts> {
+        let (models, _, PullRequest { sha256, offset }) = self.open(request)?;
+        let mut sent = SENT.lock().await;
+        sent.retain(|_, file| file.strong_count() > 0);
+        let file = match sent.get(&sha256).and_then(Weak::upgrade) {
+            Some(file) => file,
+            None => Arc::new(read(&models, |registry| async { registry.file(&sha256).await }).await?),
+        };
+        sent.insert(sha256, Arc::downgrade(&file));
+        let starts = (usize::try_from(offset).unwrap_or(usize::MAX)..file.len()).step_by(PART_BYTES);
+        let part = move |start: usize| Ok(FilePart { data: file[start..file.len().min(start + PART_BYTES)].to_vec() });
+        Ok(Response::new(Box::pin(tokio_stream::iter(starts.map(part)))))
+    }
+}
+
+/// Reads from the own registry, or at a site from the mirror what that does not have.
+async fn read<'a, T, F>(models: &'a Models, read: impl Fn(&'a Registry) -> F) -> std::result::Result<T, Error>
+where
+    F: Future<Output = std::result::Result<T, Error>>,
+{
+    match (read(models.registry()?).await, models.mirror()?) {
+        (Err(error), Some(mirror)) if error.code == Code::NotFound => read(mirror).await.map_err(|_| error),
+        (read, _) => read,
+    }
+}
+
+/// Adds the uses that the caller may see.
+fn with_uses(models: &Models, caller: &Caller, mut model: ModelDescription) -> ModelDescription {
+    let view = models.view();
+    model.uses = view.uses.iter().filter(|used| used.model == model.name && caller.sees(&used.job)).cloned().collect();
+    model.tallies = view.tallies.iter().filter(|tally| tally.model == model.name).cloned().collect();
+    model.waits = view.waits.get(&model.name).cloned().unwrap_or_default();
+    model
+}
+
+async fn upload(
+    models: Models,
+    by: String,
+    mut parts: Streaming<RegisterPart>,
+) -> std::result::Result<ModelVersion, Status> {
+    let mut next = async || {
+        let silent = |_| Status::deadline_exceeded(format!("no part of the file within {} s", SILENCE.as_secs()));
+        timeout(SILENCE, parts.message()).await.map_err(silent)?
+    };
+    let RegisterPart { request, mut data } = next().await?.unwrap_or_default();
+    let RegisterRequest { version, dry_run } = request.unwrap_or_default();
+    let version = ModelVersion { by, at_ms: models.now_ms(), checkpoint: String::new(), ..version.unwrap_or_default() };
+    check_name("model", &version.model).map_err(Error::invalid)?;
+    if version.bytes > FILE_BYTES_MAX || version.encoded_len() > VERSION_BYTES_MAX {
+        let message =
+            format!("a model has at most {} MB, and its profile {} kB", FILE_BYTES_MAX >> 20, VERSION_BYTES_MAX >> 10);
+        return Err(Error::invalid(message).into());
+    }
+    let _turn = UPLOADS.acquire().await.expect("it is never closed");
+    while let Some(part) = next().await?.filter(|_| data.len() as u64 <= version.bytes) {
+        data.extend(part.data);
+    }
+    let stored = models.registry()?.register(version, data.into(), dry_run).await?;
+    models.nudge();
+    Ok(stored)
+}
+
+#[tonic::async_trait]
+impl models_server::Models for Service {
+    type RegisterStream = ReceiverStream<std::result::Result<ModelVersion, Status>>;
+    type PullStream = Parts;
+
+    async fn register(&self, request: Request<Streaming<RegisterPart>>) -> Result<Self::RegisterStream> {
+        let (models, caller, parts) = self.open(request)?;
+        let (answer, answers) = mpsc::channel(1);
+        // An upload may take longer than a call may until it answers.
+        tokio::spawn(async move { answer.send(upload(models, caller.name, parts).await).await.is_ok() });
+        Ok(Response::new(ReceiverStream::new(answers)))
+    }
+
+    async fn pull(&self, request: Request<PullRequest>) -> Result<Parts> {
+        self.file(request).await
+    }
+
+    async fn list_models(&self, request: Request<ListModelsRequest>) -> Result<ListModelsResponse> {
+        let (models, caller, _) = self.open(request)?;
+        let mut all = models.registry()?.list().await?;
+        if let Some(mirror) = models.mirror()? {
+            let mut mirrored = mirror.list().await?;
+            mirrored.retain(|model| all.iter().all(|own| own.name != model.name));
+            all.extend(mirrored);
+        }
+        let models = all.into_iter().map(|model| with_uses(&models, &caller, model)).collect();
+        Ok(Response::new(ListModelsResponse { models }))
+    }
+
+    async fn describe_model(&self, request: Request<ModelRequest>) -> Result<ModelDescription> {
+        let (models, caller, ModelRequest { model }) = self.open(request)?;
+        Ok(Response::new(with_uses(&models, &caller, read(&models, |registry| registry.describe(&model)).await?)))
+    }
+
+    async fn get_version(&self, request: Request<VersionRequest>) -> Result<ModelVersion> {
+        let (models, _, VersionRequest { model, version }) = self.open(request)?;
+        Ok(Response::new(read(&models, |registry| registry.find(&model, &version)).await?))
+    }
+
+    async fn history(&self, request: Request<HistoryRequest>) -> Result<HistoryResponse> {
+        let (models, _, HistoryRequest { model, most }) = self.open(request)?;
+        Ok(Response::new(HistoryResponse { changes: read(&models, |registry| registry.history(&model, most)).await? }))
+    }
+
+    async fn change_model(&self, request: Request<ChangeModelRequest>) -> Result<ModelChange> {
+        let (models, caller, request) = self.open(request)?;
+        let changed = models.registry()?.change(&request, &caller.name, models.now_ms()).await;
+        if let (Err(Error { code: Code::NotFound, .. }), Some(mirror)) = (&changed, models.mirror()?)
+            && models.registry()?.latest(&request.model).await?.number == 0
+            && mirror.latest(&request.model).await?.number > 0
+        {
+            let message = format!("model `{}` comes from the coordinator above; change it there", request.model);
+            return Err(Error::new(Code::Conflict, message).into());
+        }
+        models.nudge();
+        Ok(Response::new(changed?))
+    }
+}
+
+/// Takes a site's reports, and sends it each of its models when that or the site's references to it have changed.
+async fn follow(
+    models: &Models,
+    caller: &Caller,
+    (site, stream): (&mut String, u64),
+    mut reports: Streaming<ModelReport>,
+    out: &mpsc::Sender<std::result::Result<MirroredModel, Status>>,
+) -> std::result::Result<(), Status> {
+    let (mut offers, mut sent) = (models.offers(), BTreeMap::new());
+    let mut wanted: BTreeMap<String, Vec<Reference>> = BTreeMap::new();
+    loop {
+        tokio::select! {
+            report = reports.message() => {
+                let Some(mut report) = report? else { return Ok(()) };
+                if site.is_empty() {
+                    site.clone_from(if caller.right == Right::Member(Role::Site) { &caller.name } else { &report.site });
+                    ef_proto::place::check_site(site).map_err(Error::invalid)?;
+                }
+                report.site.clone_from(site);
+                wanted.clear();
+                for reference in report.references.iter().filter_map(|text| Reference::parse(text)) {
+                    wanted.entry(reference.model.clone()).or_default().push(reference);
+                }
+                sent.retain(|model, _| wanted.contains_key(model));
+                models.hear(report, stream);
+            }
+            Ok(()) = offers.changed() => {}
+        }
+        for (model, references) in &wanted {
+            let Some(offer) = offers.borrow().get(model).cloned() else { continue };
+            let now = (offer.clone(), references.clone());
+            if sent.insert(model.clone(), now.clone()) != Some(now)
+                && out.send(Ok(offer.as_ref().clone())).await.is_err()
+            {
+                return Ok(());
+            }
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl site_models_server::SiteModels for Service {
+    type FollowStream = ReceiverStream<std::result::Result<MirroredModel, Status>>;
+    type FetchStream = Parts;
+
+    async fn follow(&self, request: Request<Streaming<ModelReport>>) -> Result<Self::FollowStream> {
+        let (models, caller, reports) = self.open(request)?;
+        let ((out, changes), closing) = (mpsc::channel(1), closed(self.closing.clone()));
+        tokio::spawn(async move {
+            let (mut site, stream) = (String::new(), STREAMS.fetch_add(1, Ordering::Relaxed));
+            let ended = tokio::select! {
+                ended = follow(&models, &caller, (&mut site, stream), reports, &out) => ended,
+                () = closing => Ok(()),
+            };
+            models.lose(&site, stream);
+            // A site that does not read it sees only the end of the stream.
+            let _ = ended.map_err(|status| out.try_send(Err(status)).is_ok());
+        });
+        Ok(Response::new(ReceiverStream::new(changes)))
+    }
+
+    async fn fetch(&self, request: Request<PullRequest>) -> Result<Parts> {
+        self.file(request).await
+    }
+}

@@ -1,0 +1,327 @@
+//! Switches the versions of a job's models at a barrier.
+//!
+//! The service of models says which versions are desired. The log gives them a generation; all workers load it beside the one in
+//! use; the next barrier carries it; and the checkpoint of that barrier makes it the job's own. If that checkpoint fails, some
+//! subtasks have switched where no checkpoint is: the regions that use models start again from the last one.
+
+use super::run::{CheckpointPhase, Run};
+use super::{Core, RequestId};
+use crate::leader::mailbox::{Desired, ModelJob, Refusal, Response};
+use crate::meta::{Assigned, Command, Job, JobState};
+use ef_proto::error::{Code, Error};
+use ef_proto::features::Feature;
+use ef_proto::ids::{DeploymentId, JobId, WorkerId};
+use ef_proto::machine::checkpoint::Cause;
+use ef_proto::model::{ABOVE, Assignment, REGISTRY, Reference, Served, TALLIES};
+use ef_proto::plan::OperatorKind;
+use ef_proto::rpc::{self, OrderBody};
+use ef_proto::wire::generated::control::{Tallies, Tally};
+use prost::Message;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The pause before versions are loaded again that a worker could not fetch.
+const AGAIN_MS: u64 = 10_000;
+
+/// The pause before regions start again whose switch has failed.
+const TORN_MS: u64 = 200;
+
+/// How far the switch of one job has come.
+#[derive(Default)]
+pub struct Switch {
+    pub references: Vec<Reference>,
+    desired: Desired,
+    /// An `Assign` has been proposed.
+    is_proposed: bool,
+    /// The deployments that were asked to load the next generation, and whether they have.
+    asked: BTreeMap<(DeploymentId, WorkerId), bool>,
+    /// A checkpoint has been requested for it.
+    is_requested: bool,
+    /// Versions that workers have refused, each until a time.
+    refusals: Vec<(Refusal, u64)>,
+    /// A barrier may have carried the next generation, and its checkpoint will not complete.
+    pub is_torn: bool,
+}
+
+/// The service's call that waits for a change of the jobs with models.
+#[derive(Default)]
+pub struct Watcher {
+    waiting: Option<RequestId>,
+    /// There was a change that the service has not been told of.
+    has_news: bool,
+}
+
+impl Switch {
+    pub fn new(references: Vec<Reference>) -> Switch {
+        Switch { references, ..Switch::default() }
+    }
+
+    /// The desired versions of a reference, if they can be had.
+    fn available(&self, reference: &str, now: u64) -> Option<&Served> {
+        let served = self.desired.get(reference)?.as_ref().ok()?;
+        let is_refused = self.refusals.iter().any(|(refusal, until_ms)| refusal.served == *served && now < *until_ms);
+        (!is_refused).then_some(served)
+    }
+}
+
+impl Run {
+    /// Each deployment on each of its workers, and whether it runs.
+    fn deployments(&self) -> impl Iterator<Item = ((DeploymentId, WorkerId), bool)> {
+        self.regions.iter().flat_map(|region| {
+            let workers = region.workers.iter();
+            workers.filter_map(|(worker, known)| Some(((region.deployment.clone()?, worker.clone()), known.running)))
+        })
+    }
+
+    fn regions_with_models(&self) -> Vec<u32> {
+        let operators = self.plan.operators.iter().filter(|op| op.kind.about().reference().is_some());
+        let regions: BTreeSet<u32> = operators.filter_map(|op| Some(self.tasks.of(op.id)?.region)).collect();
+        regions.into_iter().collect()
+    }
+
+    fn is_prepared(&self) -> bool {
+        self.all_running() && self.deployments().all(|(id, _)| self.switch.asked.get(&id) == Some(&true))
+    }
+
+    /// Whether the barrier of the checkpoint in flight carries the next generation.
+    pub fn switches(&self, job: &Job) -> bool {
+        let sent = self.in_flight.iter().filter(|in_flight| !matches!(in_flight.phase, CheckpointPhase::AwaitsEpoch));
+        sent.into_iter().any(|in_flight| in_flight.models.generation != job.scoring.current.generation)
+    }
+}
+
+impl Core {
+    /// The directory or URL of a job's models. Empty: it uses none.
+    pub(super) fn registry(&self, job: &Job, run: &Run) -> String {
+        match run.plan.config.get(REGISTRY).filter(|_| self.config.alone) {
+            _ if !run.plan.uses_registry() => String::new(),
+            Some(given) => given.clone(),
+            None if job.above().is_some() => format!("{}/{ABOVE}", self.config.state.trim_end_matches('/')),
+            None => self.config.state.clone(),
+        }
+    }
+
+    /// Whether the log has the versions that the job's regions start with; proposes them if not. Those of the checkpoint come
+    /// first, so that rows which are read again meet the versions that they had. Without a checkpoint it is the desired champion:
+    /// a job whose first one cannot be loaded recovers with the next. A candidate comes by a switch, where it may be refused.
+    pub(super) fn has_models(&mut self, id: &JobId, now: u64) -> bool {
+        let (Some(job), Some(run)) = (self.meta.jobs.get(id), self.runs.get(id)) else { return false };
+        let (switch, current) = (&run.switch, &job.scoring.current);
+        if !Feature::Learning.is_built() || current.is_empty() && switch.references.is_empty() && !switch.is_proposed {
+            return true;
+        }
+        let restored = run.manifest.as_ref().map(|manifest| manifest.models.clone()).unwrap_or_default();
+        let is_used = run.regions_with_models().iter().any(|region| job.regions.contains_key(region));
+        let start = |reference: &Reference| {
+            let is_whole = |served: &&Served| served.champion.is_some() || reference.optional;
+            let desired = switch.desired.get(&reference.to_string()).cloned();
+            let had = current.of(reference).filter(is_whole).filter(|had| match &desired {
+                Some(Ok(desired)) => is_used || desired.champion == had.champion,
+                _ => true,
+            });
+            let champion = desired.map(|found| found.map(|served| Served { candidate: None, share: 0, ..served }));
+            restored.of(reference).filter(is_whole).or(had).cloned().map(Ok).or(champion)
+        };
+        let models: Option<Result<Vec<Served>, String>> = switch.references.iter().map(start).collect();
+        match models.filter(|_| !switch.is_proposed) {
+            None => {}
+            Some(Ok(models)) if models == current.models => return true,
+            Some(Err(reason)) if self.config.alone => {
+                self.end(id, JobState::Failed, format!("{reason}; --registry DIR names the registry"), now);
+            }
+            Some(Err(reason)) => self.pend(id, reason, now),
+            Some(Ok(models)) => {
+                let generation = match job.scoring.generation {
+                    _ if models.is_empty() => 0,
+                    0 if models == restored.models => restored.generation,
+                    last => last.max(restored.generation) + 1,
+                };
+                self.assign(id, Assigned::Start(Assignment { generation, models }), now);
+            }
+        }
+        false
+    }
+
+    fn assign(&mut self, job: &JobId, assigned: Assigned, now: u64) {
+        self.runs.entry(job.clone()).and_modify(|run| run.switch.is_proposed = true);
+        self.propose(Command::Assign { job: job.clone(), at_ms: now, assigned });
+    }
+
+    /// An `Assign` is in the log.
+    pub(super) fn assigned(&mut self, id: &JobId, assigned: &Assigned, now: u64) {
+        let (Some(job), Some(run)) = (self.meta.jobs.get(id), self.runs.get_mut(id)) else { return };
+        (run.switch.is_proposed, run.switch.is_requested) = (false, false);
+        run.switch.asked.clear();
+        if matches!(assigned, Assigned::Drop(_)) {
+            // Workers free what they have loaded in vain.
+            self.broadcast(id, &rpc::Command::Prepare(job.scoring.current.clone()));
+        }
+        self.schedule(now);
+        self.steer(id, now);
+        self.tell_models();
+    }
+
+    pub(super) fn desire(&mut self, job: &JobId, desired: Desired, now: u64) {
+        let Some(switch) = self.runs.get_mut(job).map(|run| &mut run.switch) else { return };
+        switch
+            .refusals
+            .retain(|(refusal, _)| desired.get(&refusal.served.reference) == Some(&Ok(refusal.served.clone())));
+        switch.desired = desired;
+        self.schedule(now);
+        self.steer(job, now);
+        self.tell_models();
+    }
+
+    /// Takes the next step towards the desired versions.
+    pub(super) fn steer(&mut self, id: &JobId, now: u64) {
+        let (Some(job), Some(run)) = (self.meta.jobs.get(id), self.runs.get_mut(id)) else { return };
+        let (scoring, switch) = (&job.scoring, &run.switch);
+        if !Feature::Learning.is_built() || scoring.current.is_empty() || switch.desired.is_empty() {
+            return;
+        }
+        let is_ending = run.is_over() || run.machine.is_ending() || job.stopping.is_some();
+        if is_ending
+            || switch.is_proposed
+            || switch.is_torn
+            || run.switches(job)
+            || !scoring.current.fits(&switch.references)
+        {
+            return;
+        }
+        let wanted = |current: &Served| switch.available(&current.reference, now).unwrap_or(current).clone();
+        let models: Vec<Served> = scoring.current.models.iter().map(wanted).collect();
+        let next = match &scoring.next {
+            None if models == scoring.current.models => return,
+            Some(_) if models == scoring.current.models => {
+                let reason =
+                    switch.refusals.last().map_or("its versions are no longer wanted", |(last, _)| &last.reason);
+                let dropped = Assigned::Drop(reason.into());
+                return self.assign(id, dropped, now);
+            }
+            Some(next) if next.models == models => next.clone(),
+            _ => {
+                return self.assign(id, Assigned::Next(Assignment { generation: scoring.generation + 1, models }), now);
+            }
+        };
+        let new: Vec<_> = run.deployments().filter(|(id, runs)| *runs && !switch.asked.contains_key(id)).collect();
+        run.switch.asked.extend(new.iter().map(|(id, _)| (id.clone(), false)));
+        let requests = run.is_prepared() && !std::mem::replace(&mut run.switch.is_requested, true);
+        for ((deployment, worker), _) in new {
+            self.send(&worker, OrderBody::Command { deployment, command: rpc::Command::Prepare(next.clone()) });
+        }
+        if requests {
+            self.request_checkpoint(id, now);
+        }
+    }
+
+    /// A worker has connected again: a `Prepare` or its answer may have been lost.
+    pub(super) fn prepare_again(&mut self, job: &JobId, worker: &WorkerId) {
+        let Some(run) = self.runs.get_mut(job) else { return };
+        let deployed: Vec<_> = run.deployments().map(|(id, _)| id).collect();
+        run.switch.asked.retain(|id, is_ready| deployed.contains(id) && (*is_ready || id.1 != *worker));
+    }
+
+    pub(super) fn prepared(&mut self, by: (DeploymentId, WorkerId), generation: u32, refusal: Option<Error>, now: u64) {
+        let id = by.0.job.clone();
+        let (Some(job), Some(run)) = (self.meta.jobs.get(&id), self.runs.get_mut(&id)) else { return };
+        let Some(next) = job.scoring.next.as_ref().filter(|next| next.generation == generation) else { return };
+        let Some(error) = refusal else {
+            run.switch.asked.entry(by).and_modify(|is_ready| *is_ready = true);
+            return self.steer(&id, now);
+        };
+        let is_final = matches!(error.code, Code::Invalid | Code::Corrupt);
+        let reason = match self.config.alone {
+            true => error.message,
+            false => format!("worker `{}`: {}", by.1, super::workers::cut(&error.message)),
+        };
+        // The job's other models switch all the same.
+        let new = || next.models.iter().filter(|served| !job.scoring.current.models.contains(served));
+        let is_named = |served: &&Served| {
+            Reference::parse(&served.reference).is_some_and(|it| reason.contains(&format!("of `{}`", it.model)))
+        };
+        for served in new().filter(|served| is_named(served) || !new().any(|other| is_named(&other))) {
+            let refusal = Refusal { served: served.clone(), reason: reason.clone(), is_final };
+            run.switch.refusals.retain(|(known, _)| known.served.reference != served.reference);
+            run.switch.refusals.push((refusal, if is_final { u64::MAX } else { now + AGAIN_MS }));
+        }
+        // Asked again, should the generation stay.
+        run.switch.asked.remove(&by);
+        self.steer(&id, now);
+        self.tell_models();
+    }
+
+    /// The versions for the rows behind the barrier that is sent now.
+    pub(super) fn models_of_barrier(&mut self, id: &JobId) -> Assignment {
+        let (Some(job), Some(run)) = (self.meta.jobs.get(id), self.runs.get_mut(id)) else {
+            return Assignment::default();
+        };
+        run.switch.is_requested = false;
+        let is_last = run.in_flight.as_ref().is_none_or(|in_flight| in_flight.cause == Cause::Terminal);
+        let is_ready = !is_last && job.stopping.is_none() && !run.switch.is_proposed && run.is_prepared();
+        job.scoring.next.as_ref().filter(|_| is_ready).unwrap_or(&job.scoring.current).clone()
+    }
+
+    /// Restarts the regions whose operators may have switched at a barrier without a checkpoint.
+    pub(super) fn mend_switch(&mut self, job: &JobId, now: u64) {
+        let Some(run) = self.runs.get_mut(job).filter(|run| Feature::Learning.is_built() && run.switch.is_torn) else {
+            return;
+        };
+        run.switch.is_torn = false;
+        let regions = run.regions_with_models();
+        let cause = "the checkpoint at which its models were to switch has not completed".to_string();
+        self.restart(job, &regions, cause, super::regions::Restart::After(TORN_MS), now);
+    }
+
+    /// Answers with the jobs that use the registry: now if they have changed or `at_once`, else when they do.
+    pub(super) fn watch_models(&mut self, id: RequestId, at_once: bool) {
+        if let Some(earlier) = self.watcher.waiting.replace(id) {
+            self.reply(earlier, Err(Error::new(Code::Conflict, "another call waits for the jobs with models")));
+        }
+        if at_once || self.watcher.has_news {
+            self.tell_models();
+        }
+    }
+
+    /// Tells the service of a change of this job, if it uses the registry or has used it.
+    pub(super) fn tell_models_of(&mut self, job: &JobId) {
+        let has_used = self.meta.jobs.get(job).is_some_and(|job| !job.scoring.is_unused());
+        if has_used || self.runs.get(job).is_some_and(|run| !run.switch.references.is_empty()) {
+            self.tell_models();
+        }
+    }
+
+    fn tell_models(&mut self) {
+        self.watcher.has_news = self.watcher.waiting.is_none();
+        let Some(id) = self.watcher.waiting.take().filter(|_| Feature::Learning.is_built()) else { return };
+        let runs = self.runs.iter().filter(|(_, run)| !run.is_over() && !run.switch.references.is_empty());
+        let jobs = runs.filter_map(|(id, run)| Some(model_job(self.meta.jobs.get(id)?, run))).collect();
+        self.reply(id, Ok(Response::ModelJobs(jobs)));
+    }
+}
+
+fn model_job(job: &Job, run: &Run) -> ModelJob {
+    let kinds = || run.plan.operators.iter().map(|op| &op.kind);
+    let scores = |reference: &Reference| {
+        kinds().any(
+            |kind| matches!(kind, OperatorKind::Score(score) if score.reference.to_string() == reference.to_string()),
+        )
+    };
+    let states = run.manifest.iter().flat_map(|manifest| &manifest.operators).flat_map(|operator| &operator.subtasks);
+    let counted = states.filter_map(|state| Tallies::decode(state.blob.strip_prefix(TALLIES)?).ok());
+    let mut tallies: Vec<Tally> = counted.flat_map(|counted| counted.tallies).collect();
+    // A rollout waits for a guard that has not judged a row yet.
+    for guard in kinds().filter_map(|kind| if let OperatorKind::Guard(guard) = kind { Some(guard) } else { None }) {
+        let empty =
+            |name: &String| Tally { model: guard.reference.model.clone(), guard: name.clone(), ..Tally::default() };
+        tallies.extend(guard.guards.iter().map(empty));
+    }
+    ModelJob {
+        id: job.id.clone(),
+        name: job.name.clone(),
+        is_from_above: job.above().is_some(),
+        references: run.switch.references.iter().map(|reference| (reference.clone(), scores(reference))).collect(),
+        desired: run.switch.desired.clone(),
+        scoring: job.scoring.clone(),
+        refusals: run.switch.refusals.iter().map(|(refusal, _)| refusal.clone()).collect(),
+        tallies,
+    }
+}

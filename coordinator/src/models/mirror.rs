@@ -1,0 +1,157 @@
+//! A site's task that keeps its mirror: it reports the models that it needs, and stores what the parent sends. A change reaches
+//! the mirror's log only after the files that it names, so the mirror is whole at any moment.
+
+use super::{Models, Origin, Upward};
+use crate::uplink::Above;
+use ef_proto::error::{Code, Error};
+use ef_proto::model::Reference;
+use ef_proto::wire::generated::control::site_models_client::SiteModelsClient;
+use ef_proto::wire::generated::control::{MirroredModel, ModelReport, ModelState, ModelVersion, PullRequest};
+use ef_registry::FILE_BYTES_MAX;
+use ef_registry::changes::Next;
+use ef_registry::serving::Serving;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+
+/// The pause after a stream that has failed while the link stays.
+const AGAIN: Duration = Duration::from_secs(2);
+
+/// Outside of a rollout, a report that has only new counts waits this long: the link may be paid for by the byte.
+const COUNTS: Duration = Duration::from_secs(10);
+
+/// Versions and entries that the mirror keeps of each model, besides those that are needed.
+const KEPT: usize = 3;
+
+struct Mirror {
+    models: Models,
+    /// The sha256 and the first bytes of a file whose download was cut.
+    begun: (String, Vec<u8>),
+    /// By model: the versions that the last change needs.
+    needed: BTreeMap<String, BTreeSet<u32>>,
+}
+
+pub(super) async fn run(models: Models, mut up: watch::Receiver<Option<Above>>) {
+    let mut upward = models.0.upward.subscribe();
+    let mut mirror = Mirror { models, begun: Default::default(), needed: BTreeMap::new() };
+    // A site without models never opens the stream.
+    if upward.wait_for(|upward| !upward.report.references.is_empty()).await.is_err() {
+        return;
+    }
+    let mut told = String::new();
+    loop {
+        let channel = up.borrow_and_update().as_ref().map(|above| above.channel.clone());
+        mirror.models.nudge();
+        let follow = async {
+            let Some(channel) = channel else { return std::future::pending().await };
+            let Err(error) = mirror.follow(SiteModelsClient::new(channel)).await;
+            sleep(AGAIN).await;
+            if std::mem::replace(&mut told, error.message) != told {
+                tracing::warn!("no models come from the parent: {told}; jobs keep their versions");
+            }
+        };
+        tokio::select! {
+            () = follow => {}
+            changed = up.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
+fn failed(status: tonic::Status) -> Error {
+    Error::from_status(&status)
+}
+
+/// Sends the report, and again after each change.
+async fn report(models: &Models, reports: mpsc::Sender<ModelReport>) {
+    let site = models.0.settings.parent.as_ref().map(|(place, _)| place.site.clone()).unwrap_or_default();
+    let mut upward = models.0.upward.subscribe();
+    loop {
+        let sent = upward.borrow_and_update().report.clone();
+        if reports.send(ModelReport { site: site.clone(), ..sent.clone() }).await.is_err() {
+            return;
+        }
+        let is_urgent = |Upward { report, is_rolled_out, .. }: &Upward| match is_rolled_out {
+            true => *report != sent,
+            false => (&report.references, &report.uses) != (&sent.references, &sent.uses),
+        };
+        // The sender lives as long as `models`.
+        let _ = timeout(COUNTS, async { upward.wait_for(is_urgent).await.is_ok() }).await;
+        let _ = upward.wait_for(|upward| upward.report != sent).await.is_ok();
+    }
+}
+
+impl Mirror {
+    async fn follow(&mut self, mut parent: SiteModelsClient<Channel>) -> Result<std::convert::Infallible, Error> {
+        let (models, (reports, sent)) = (self.models.clone(), mpsc::channel(1));
+        let ended = || Error::new(Code::Unavailable, "the parent has ended the stream");
+        let take = async {
+            let mut changes = parent.follow(ReceiverStream::new(sent)).await.map_err(failed)?.into_inner();
+            loop {
+                self.store(changes.message().await.map_err(failed)?.ok_or_else(ended)?, &mut parent).await?;
+            }
+        };
+        // Of a stream that has ended, `take` has the reason.
+        let report = async {
+            report(&models, reports).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            ended = take => ended,
+            never = report => never,
+        }
+    }
+
+    async fn store(&mut self, mirrored: MirroredModel, parent: &mut SiteModelsClient<Channel>) -> Result<(), Error> {
+        let MirroredModel { model, change, versions } = mirrored;
+        let (change, registry) = (change.unwrap_or_default(), self.models.open(Origin::Mirror)?.clone());
+        let state = change.state.clone().unwrap_or_default();
+        let texts = self.models.0.upward.borrow().report.references.clone();
+        let references: Vec<Reference> = texts.iter().filter_map(|text| Reference::parse(text)).collect();
+        let of_model = references.iter().filter(|reference| reference.model == model);
+        let needed: BTreeSet<u32> = of_model.flat_map(|it| Serving::of(it, &state, None).versions()).collect();
+        for version in versions.iter().filter(|version| version.model == model && needed.contains(&version.number)) {
+            if !registry.has_file(&version.sha256).await? {
+                registry.put_file(version, self.fetch(version, parent).await?.into()).await?;
+            }
+            registry.mirror_version(version).await?;
+        }
+        let entry = |mut next: Next| {
+            let state = ModelState { withdrawn: next.state.withdrawn.max(state.withdrawn), ..state.clone() };
+            let is_new = std::mem::replace(&mut next.state, state) != next.state || next.number == 1;
+            Ok(is_new.then(|| next.entry("MIRROR", change.message.clone())))
+        };
+        registry.append(&model, &change.by, self.models.now_ms(), entry).await?;
+        self.models.nudge();
+        self.needed.insert(model, needed);
+        let in_use = self.models.0.upward.borrow().in_use.clone();
+        let is_needed = |model: &str, number: u32| {
+            // What the parent has not sent since the start may be needed.
+            let is_named = self.needed.get(model).is_none_or(|needed| needed.contains(&number));
+            is_named || in_use.contains(&(model.into(), number))
+        };
+        registry.prune(KEPT, is_needed).await
+    }
+
+    /// Goes on where an earlier download of the file was cut.
+    async fn fetch(
+        &mut self,
+        version: &ModelVersion,
+        parent: &mut SiteModelsClient<Channel>,
+    ) -> Result<Vec<u8>, Error> {
+        if self.begun.0 != version.sha256 {
+            self.begun = (version.sha256.clone(), Vec::new());
+        }
+        let request = PullRequest { sha256: version.sha256.clone(), offset: self.begun.1.len() as u64 };
+        let mut parts = parent.fetch(request).await.map_err(failed)?.into_inner();
+        while let Some(part) = parts.message().await.map_err(failed)? {
+            self.begun.1.extend(part.data);
+            if self.begun.1.len() as u64 > version.bytes.min(FILE_BYTES_MAX) {
+                break; // its sha256 refuses it
+            }
+        }
+        Ok(std::mem::take(&mut self.begun).1)
+    }
+}

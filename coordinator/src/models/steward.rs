@@ -1,0 +1,315 @@
+//! The task that looks at the registry, the leader's jobs and the sites' reports, whenever one of them may have changed.
+
+use super::{Models, Origin, Upward, View, lock, uses};
+use crate::leader::{Desired, Handle, ModelJob, Request, Response};
+use ef_proto::error::{Code, Error};
+use ef_proto::model::{Reference, Served};
+use ef_proto::wire::generated::control::{MirroredModel, ModelChange, ModelState, ModelUse, ModelVersion, Tally};
+use ef_registry::changes::{Next, champion};
+use ef_registry::rollout::{self, Evidence, Step};
+use ef_registry::serving::Serving;
+use ef_registry::{Registry, guard};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Between two looks at a registry that others may change: learners, and `efctl model --registry`. An object store is paid for by
+/// the request.
+const LOCAL: Duration = Duration::from_millis(250);
+const REMOTE: Duration = Duration::from_secs(2);
+
+/// The least time between two looks for each site that reports: a look adds up the reports of all.
+const PAUSE_FOR_SITE: Duration = Duration::from_micros(500);
+
+/// The counts of a site that is away for longer are forgotten.
+const AWAY_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
+
+/// The author of the entries that guards make.
+const GUARDS: &str = "the guards";
+
+type Key = (Origin, String);
+
+/// One model in one registry.
+#[derive(Default)]
+struct Known {
+    /// The last entry of its log.
+    change: ModelChange,
+    /// The versions that were needed since that entry.
+    versions: BTreeMap<u32, ModelVersion>,
+    /// Why the log could not be read at the last look.
+    trouble: Option<String>,
+}
+
+/// Everything that uses one model.
+#[derive(Default)]
+struct Users {
+    uses: Vec<ModelUse>,
+    tallies: Vec<Tally>,
+    references: BTreeSet<Reference>,
+    /// The references of sites below.
+    below: BTreeSet<Reference>,
+}
+
+struct Steward {
+    models: Models,
+    known: BTreeMap<Key, Known>,
+}
+
+pub(super) async fn run(models: Models, leader: Handle) {
+    let mut steward = Steward { models: models.clone(), known: BTreeMap::new() };
+    let watch = |at_once| Box::pin(leader.call(Request::WatchModels { at_once }));
+    let (mut jobs, mut watching) = (Vec::new(), watch(true));
+    loop {
+        let is_local = || models.registry().is_ok_and(Registry::is_local);
+        let pause = (!steward.known.is_empty()).then(|| if is_local() { LOCAL } else { REMOTE });
+        tokio::select! {
+            biased;
+            answer = &mut watching => match answer {
+                Ok(Response::ModelJobs(found)) => (jobs, watching) = (found, watch(false)),
+                // The leader does not lead yet.
+                _ => {
+                    sleep(Duration::from_millis(20)).await;
+                    watching = watch(true);
+                    continue;
+                }
+            },
+            () = models.0.nudge.notified() => {}
+            () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+        }
+        for (job, desired) in steward.look(&mut jobs).await {
+            // An error is that the leader has ended.
+            let _ = leader.call(Request::DesireModels { job, desired }).await;
+        }
+        let sites = lock(&models.0.below).len();
+        if sites > 0 {
+            sleep(PAUSE_FOR_SITE * sites as u32).await;
+        }
+    }
+}
+
+fn origin(job: &ModelJob) -> Origin {
+    if job.is_from_above { Origin::Mirror } else { Origin::Own }
+}
+
+fn state(change: &ModelChange) -> ModelState {
+    change.state.clone().unwrap_or_default()
+}
+
+impl Steward {
+    /// Returns the jobs for which other versions are desired now.
+    async fn look(&mut self, jobs: &mut [ModelJob]) -> Vec<(ef_proto::ids::JobId, Desired)> {
+        let (mut read, mut changed) = (BTreeSet::new(), Vec::new());
+        for job in jobs.iter_mut() {
+            let mut desired = Desired::new();
+            for (reference, _) in &job.references {
+                let key = (origin(job), reference.model.clone());
+                self.read(&key, &mut read).await;
+                desired.extend(self.resolve(&key, reference).await.map(|served| (reference.to_string(), served)));
+            }
+            if desired != job.desired {
+                job.desired.clone_from(&desired);
+                changed.push((job.id.clone(), desired));
+            }
+        }
+        let users = self.users(jobs, &mut read).await;
+        self.known.retain(|key, _| read.contains(key));
+        let (mut view, mut offers, mut upward) = (View::default(), BTreeMap::new(), Upward::default());
+        for (key, mut users) in users {
+            users.tallies = guard::sum(&users.tallies);
+            let evidence = Evidence { tallies: &users.tallies, uses: &users.uses };
+            let waits = self.judge(&key, evidence).await.unwrap_or_else(|error| Some(error.message));
+            view.waits.extend(waits.map(|waits| (key.1.clone(), waits)));
+            offers.extend(self.offer(&key, &users.below).await.map(|offer| (key.1.clone(), Arc::new(offer))));
+            if key.0 == Origin::Mirror {
+                self.add_upward(&key, &mut users, &mut upward);
+            }
+            view.uses.extend(users.uses);
+            view.tallies.extend(users.tallies);
+        }
+        view.tallies = guard::sum(view.tallies.iter().filter(|tally| tally.rows != 0));
+        for scoring in jobs.iter().filter(|job| job.is_from_above).map(|job| &job.scoring) {
+            for served in scoring.next.iter().chain([&scoring.current]).flat_map(|assignment| &assignment.models) {
+                let model = Reference::parse(&served.reference).map(|reference| reference.model).unwrap_or_default();
+                upward
+                    .in_use
+                    .extend(served.champion.iter().chain(&served.candidate).map(|it| (model.clone(), it.number)));
+            }
+        }
+        let shared = &self.models.0;
+        *lock(&shared.view) = Arc::new(view);
+        shared.offers.send_if_modified(|known| std::mem::replace(known, offers) != *known);
+        shared.upward.send_if_modified(|known| std::mem::replace(known, upward) != *known);
+        changed
+    }
+
+    /// Reads the end of a model's log, once in a look.
+    async fn read(&mut self, key: &Key, read: &mut BTreeSet<Key>) {
+        if !read.insert(key.clone()) {
+            return;
+        }
+        let known = self.known.entry(key.clone()).or_default();
+        let before = known.change.number;
+        let trouble = async { self.models.open(key.0)?.refresh(&key.1, &mut known.change).await }.await.err();
+        if let Some(error) = trouble.as_ref().filter(|_| known.trouble.is_none()) {
+            tracing::warn!(%error, "the log of model `{}` cannot be read; jobs keep their versions", key.1);
+        }
+        known.trouble = trouble.map(|error| error.message);
+        if known.change.number != before {
+            known.versions.clear();
+        }
+    }
+
+    async fn version(&mut self, key: &Key, number: u32) -> Result<ModelVersion, Error> {
+        let versions = &mut self.known.entry(key.clone()).or_default().versions;
+        if let Some(version) = versions.get(&number) {
+            return Ok(version.clone());
+        }
+        let version = self.models.open(key.0)?.version(&key.1, number).await?;
+        Ok(versions.entry(number).or_insert(version).clone())
+    }
+
+    fn is_connected(&self) -> bool {
+        self.models.0.settings.parent.as_ref().is_some_and(|(_, up)| up.borrow().is_some())
+    }
+
+    /// The versions that a reference means here, or why it has none. None: the parent is about to say.
+    async fn resolve(&mut self, key: &Key, reference: &Reference) -> Option<Result<Served, String>> {
+        let (known, model, is_mirror) = (self.known.get(key)?, &reference.model, key.0 == Origin::Mirror);
+        match (known.change.number, &known.trouble) {
+            (0, Some(trouble)) => return Some(Err(trouble.clone())),
+            (0, None) if is_mirror && self.is_connected() => return None,
+            _ => {}
+        }
+        let here = self.models.0.settings.parent.as_ref().filter(|_| is_mirror).map(|(place, _)| place.clone());
+        let serving = Serving::of(reference, &state(&known.change), Some(&here.unwrap_or_default()));
+        let mut pinned = [None, None];
+        for (number, pinned) in [serving.champion, serving.candidate].into_iter().zip(&mut pinned) {
+            let Some(number) = number else { continue };
+            match self.version(key, number).await {
+                Ok(version) => *pinned = Some(ef_proto::model::Pinned { number, sha256: version.sha256 }),
+                Err(error) if is_mirror && error.code == Code::NotFound => {
+                    return Some(Err(format!("version {number} of model `{model}` has not come from the parent")));
+                }
+                Err(error) => return Some(Err(error.message)),
+            }
+        }
+        let [champion, candidate] = pinned;
+        if champion.is_none() && !reference.optional {
+            let alias = &reference.alias;
+            let missing = async { self.models.open(key.0)?.find(model, alias).await };
+            return match is_mirror {
+                true => {
+                    Some(Err(format!("no version of model `{model}` with alias `{alias}` has come from the parent")))
+                }
+                false => missing.await.err().map(|error| Err(error.message)),
+            };
+        }
+        let Serving { share, rollout, .. } = serving;
+        Some(Ok(Served { reference: reference.to_string(), champion, candidate, share, rollout }))
+    }
+
+    /// The jobs here and at sites, by their models. Sites get a model of this coordinator's own registry before one from above.
+    async fn users(&mut self, jobs: &[ModelJob], read: &mut BTreeSet<Key>) -> BTreeMap<Key, Users> {
+        let mut all: BTreeMap<Key, Users> = BTreeMap::new();
+        for job in jobs {
+            for (reference, scores) in &job.references {
+                let users = all.entry((origin(job), reference.model.clone())).or_default();
+                users.uses.push(uses::of_job(job, reference, *scores));
+                users.references.insert(reference.clone());
+            }
+            for tally in &job.tallies {
+                all.entry((origin(job), tally.model.clone())).and_modify(|users| users.tallies.push(tally.clone()));
+            }
+        }
+        let mut below: BTreeMap<String, Users> = BTreeMap::new();
+        let now_ms = self.models.now_ms();
+        lock(&self.models.0.below).retain(|_, site| {
+            let (report, away_ms) = (&site.report, site.away_since_ms.map(|since| now_ms.saturating_sub(since)));
+            for reference in report.references.iter().filter_map(|text| Reference::parse(text)) {
+                below.entry(reference.model.clone()).or_default().below.insert(reference);
+            }
+            for used in uses::of_site(report, away_ms.is_some()) {
+                below.entry(used.model.clone()).and_modify(|users| users.uses.push(used));
+            }
+            for tally in &report.tallies {
+                below.entry(tally.model.clone()).and_modify(|users| users.tallies.push(tally.clone()));
+            }
+            away_ms.is_none_or(|away_ms| away_ms < AWAY_MS_MAX && !report.references.is_empty())
+        });
+        for (model, of_sites) in below {
+            let mut key = (Origin::Own, model);
+            self.read(&key, read).await;
+            if self.models.0.settings.parent.is_some() && self.known[&key].change.number == 0 {
+                key.0 = Origin::Mirror;
+                self.read(&key, read).await;
+            }
+            let users = all.entry(key).or_default();
+            users.uses.extend(of_sites.uses);
+            users.tallies.extend(of_sites.tallies);
+            users.below = of_sites.below;
+        }
+        all
+    }
+
+    /// Steps the model's rollout, and returns what it waits for. A site decides only while its parent cannot, and only to stop.
+    async fn judge(&self, key: &Key, evidence: Evidence<'_>) -> Result<Option<String>, Error> {
+        let ((origin, model), change, at_ms) = (key, &self.known[key].change, self.models.now_ms());
+        let step = |next: Next| match origin {
+            Origin::Own => rollout::step(next, evidence),
+            Origin::Mirror if self.is_connected() => None,
+            Origin::Mirror => withdrawal(next, evidence),
+        };
+        match step(Next { model: model.clone(), number: change.number + 1, at_ms, state: state(change) }) {
+            None => return Ok(None),
+            Some(Step::Wait(waits)) => return Ok(Some(waits)),
+            Some(Step::Append(_)) => {}
+        }
+        let entry = |next| Ok(if let Some(Step::Append(entry)) = step(next) { Some(*entry) } else { None });
+        if let Some(entry) = self.models.open(*origin)?.append(model, GUARDS, at_ms, entry).await? {
+            tracing::info!("model `{model}`: {}", entry.message);
+        }
+        self.models.nudge();
+        Ok(None)
+    }
+
+    /// What sites with these references get. None: none has asked, or this site has not got the model itself.
+    async fn offer(&mut self, key: &Key, references: &BTreeSet<Reference>) -> Option<MirroredModel> {
+        let Known { change, trouble, .. } = self.known.get(key).filter(|_| !references.is_empty())?;
+        if change.number == 0 && (key.0 == Origin::Mirror || trouble.is_some()) {
+            return None;
+        }
+        let (change, state, mut versions) = (change.clone(), state(change), Vec::new());
+        let numbers: BTreeSet<u32> =
+            references.iter().flat_map(|it| Serving::of(it, &state, None).versions()).collect();
+        for number in numbers {
+            // The site waits for a version that is missing, and says so.
+            versions.extend(self.version(key, number).await.ok());
+        }
+        Some(MirroredModel { model: key.1.clone(), change: Some(change), versions })
+    }
+
+    fn add_upward(&self, key: &Key, users: &mut Users, upward: &mut Upward) {
+        let change = &self.known[key].change;
+        let ModelState { rollout, withdrawn, .. } = state(change);
+        upward.is_rolled_out |= rollout.is_some();
+        if rollout.is_some_and(|rollout| rollout.id == withdrawn) {
+            for used in users.uses.iter_mut().filter(|used| used.refused_rollout == 0) {
+                (used.refused_rollout, used.reason) = (withdrawn, "the site has stopped it by its own counts".into());
+            }
+        }
+        let references: BTreeSet<String> = users.references.union(&users.below).map(Reference::to_string).collect();
+        upward.report.references.extend(references);
+        upward.report.uses.extend(users.uses.iter().cloned());
+        upward.report.tallies.extend(users.tallies.iter().cloned());
+    }
+}
+
+/// A site's own end of a rollout.
+fn withdrawal(mut next: Next, evidence: Evidence<'_>) -> Option<Step> {
+    let under_way = next.state.rollout.clone().filter(|rollout| rollout.id != next.state.withdrawn)?;
+    let why = rollout::harm(&under_way, champion(&next.state)?, evidence)?;
+    next.state.withdrawn = under_way.id;
+    let message = format!("version {} is taken back at this site: {why}", under_way.candidate);
+    Some(Step::Append(Box::new(next.entry("ROLLBACK", message))))
+}

@@ -1,0 +1,42 @@
+//! How jobs use their models, as people and rollouts are told. Pure.
+
+use crate::leader::ModelJob;
+use ef_proto::model::{Pinned, Reference};
+use ef_proto::wire::generated::control::{ModelReport, ModelUse};
+
+pub fn of_job(job: &ModelJob, reference: &Reference, scores: bool) -> ModelUse {
+    let (text, current) = (reference.to_string(), job.scoring.current.of(reference));
+    let refusal = job.refusals.iter().find(|refusal| refusal.served.reference == text);
+    let (state, reason) = match (job.desired.get(&text), refusal) {
+        (Some(Ok(desired)), _) if current == Some(desired) => ("CURRENT", ""),
+        (Some(Err(reason)), _) => ("WAITING", reason.as_str()),
+        (_, Some(refusal)) => (if refusal.is_final { "REFUSED" } else { "WAITING" }, refusal.reason.as_str()),
+        _ => ("SWITCHING", ""),
+    };
+    let number = |pinned: &Option<Pinned>| pinned.as_ref().map_or(0, |pinned| pinned.number);
+    let of_candidate = refusal.filter(|refusal| state == "REFUSED" && refusal.served.candidate.is_some());
+    ModelUse {
+        model: reference.model.clone(),
+        reference: text.clone(),
+        job: job.name.clone(),
+        site: String::new(),
+        version: current.map_or(0, |served| number(&served.champion)),
+        candidate: current.map_or(0, |served| number(&served.candidate)),
+        share: current.map_or(0, |served| served.share),
+        generation: job.scoring.current.generation,
+        since_epoch: job.scoring.since.0,
+        state: state.into(),
+        reason: reason.into(),
+        refused_rollout: of_candidate.map_or(0, |refusal| refusal.served.rollout),
+        scores,
+    }
+}
+
+/// The uses of a site's report, with the site's name where they have none.
+pub fn of_site(report: &ModelReport, is_away: bool) -> impl Iterator<Item = ModelUse> {
+    report.uses.iter().cloned().map(move |used| ModelUse {
+        site: if used.site.is_empty() { report.site.clone() } else { used.site },
+        state: if is_away { "AWAY".into() } else { used.state },
+        ..used
+    })
+}

@@ -1,0 +1,149 @@
+//! A declared model, and the table functions that use one as operators.
+
+use super::nodes::TableOperator;
+use ef_proto::plan::{Bins, Change, Learn, Learner, Model, OperatorKind, Predict, Publish, Score};
+use ef_proto::schema::{DataType, Field};
+
+/// A `CREATE MODEL`.
+#[derive(Clone, Debug)]
+pub struct Declared {
+    /// Without METADATA outputs.
+    pub model: Model,
+    /// None: the model is a file.
+    pub scoring: Option<Scoring>,
+    /// Of `'provider' = 'learn'`.
+    pub training: Option<Training>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Training {
+    pub learner: Learner,
+    /// The learner's output for each declared one.
+    pub bindings: Vec<String>,
+    pub publish: Publish,
+}
+
+/// `ML_PREDICT` with a model of the registry. Its arguments are the model's inputs, then the split keys; without keys the inputs
+/// decide.
+#[derive(Clone, Debug)]
+pub struct Scoring {
+    /// Without its columns.
+    pub score: Score,
+    /// With METADATA outputs.
+    pub outputs: Vec<Field>,
+}
+
+/// `ML_LEARN`. Its arguments are the model's inputs, the label if the operator has one, then the keys.
+#[derive(Debug)]
+pub struct Learning(pub Learn);
+
+/// The first step of `ML_DRIFT`.
+#[derive(Debug)]
+pub struct Binning {
+    pub bins: Bins,
+    pub added: Vec<Field>,
+}
+
+/// `ML_CHANGE`. Its arguments are the value, then the keys.
+#[derive(Debug)]
+pub struct Detecting {
+    pub change: Change,
+    pub added: Field,
+}
+
+/// `ML_PREDICT` with a file, with one argument for each declared input.
+impl TableOperator for Model {
+    fn function(&self) -> &'static str {
+        "ML_PREDICT"
+    }
+
+    fn arg_type(&self, arg: usize) -> Option<&DataType> {
+        self.inputs.fields.get(arg).map(|field| &field.ty)
+    }
+
+    fn added(&self) -> &[Field] {
+        &self.outputs.fields
+    }
+
+    fn make(&self, args: Vec<usize>, _: Option<u64>) -> OperatorKind {
+        OperatorKind::Predict(Predict { model: self.clone(), args })
+    }
+}
+
+impl TableOperator for Scoring {
+    fn function(&self) -> &'static str {
+        "ML_PREDICT"
+    }
+
+    fn arg_type(&self, arg: usize) -> Option<&DataType> {
+        self.score.model.arg_type(arg)
+    }
+
+    fn added(&self) -> &[Field] {
+        &self.outputs
+    }
+
+    fn make(&self, mut args: Vec<usize>, _: Option<u64>) -> OperatorKind {
+        let keys = args.split_off(self.score.model.inputs.len());
+        let split_keys = if keys.is_empty() { args.clone() } else { keys };
+        OperatorKind::Score(Score { args, split_keys, ..self.score.clone() })
+    }
+}
+
+impl TableOperator for Learning {
+    fn function(&self) -> &'static str {
+        "ML_LEARN"
+    }
+
+    fn arg_type(&self, arg: usize) -> Option<&DataType> {
+        self.0.model.arg_type(arg)
+    }
+
+    fn added(&self) -> &[Field] {
+        self.0.model.added()
+    }
+
+    fn make(&self, mut args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind {
+        let mut keys = args.split_off(self.0.model.inputs.len());
+        let label = self.0.label.map(|_| keys.remove(0));
+        // The one model of a job never expires.
+        let ttl_ms = ttl_ms.filter(|_| !keys.is_empty());
+        OperatorKind::Learn(Learn { args, label, keys, ttl_ms, ..self.0.clone() })
+    }
+}
+
+impl TableOperator for Binning {
+    fn function(&self) -> &'static str {
+        "ML_DRIFT"
+    }
+
+    fn arg_type(&self, _: usize) -> Option<&DataType> {
+        Some(&DataType::Float64)
+    }
+
+    fn added(&self) -> &[Field] {
+        &self.added
+    }
+
+    fn make(&self, args: Vec<usize>, _: Option<u64>) -> OperatorKind {
+        OperatorKind::Bins(Bins { args, ..self.bins.clone() })
+    }
+}
+
+impl TableOperator for Detecting {
+    fn function(&self) -> &'static str {
+        "ML_CHANGE"
+    }
+
+    fn arg_type(&self, arg: usize) -> Option<&DataType> {
+        (arg == 0).then_some(&DataType::Float64)
+    }
+
+    fn added(&self) -> &[Field] {
+        std::slice::from_ref(&self.added)
+    }
+
+    fn make(&self, args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind {
+        OperatorKind::Change(Change { value: args[0], keys: args[1..].to_vec(), ttl_ms, ..self.change.clone() })
+    }
+}

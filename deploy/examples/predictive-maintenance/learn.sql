@@ -1,0 +1,42 @@
+-- A model that learns in the stream which readings come before a failure. Each reading is scored, and judged half a minute later by
+-- what the pump has reported meanwhile. The judged readings teach the next version, and count for the guards of a rollout.
+
+SET 'execution.checkpointing.interval' = '500 ms';
+
+CREATE TABLE from_gateway (
+  pump BIGINT, ts TIMESTAMP(3), vibration DOUBLE, temperature DOUBLE, WATERMARK FOR ts AS ts - INTERVAL '2' SECOND
+) WITH ('connector' = 'mqtt', 'url' = 'mqtt://${mqtt}', 'topic' = 'factory/pumps/#', 'qos' = '1', 'format' = 'json');
+
+CREATE TABLE reports (
+  pump BIGINT, ts TIMESTAMP(3), failed BOOLEAN, WATERMARK FOR ts AS ts - INTERVAL '2' SECOND
+) WITH ('connector' = 'mqtt', 'url' = 'mqtt://${mqtt}', 'topic' = 'factory/reports', 'qos' = '1', 'format' = 'json');
+
+CREATE VIEW clean AS SELECT * FROM from_gateway WHERE temperature BETWEEN 0E0 AND 100E0 AND vibration IS NOT NULL;
+
+-- The first version becomes the champion. Later ones are only registered here; 'rollout' would try each by itself.
+CREATE MODEL failure
+INPUT (vibration DOUBLE, temperature DOUBLE)
+OUTPUT (alerted BOOLEAN, version BIGINT METADATA)
+WITH (
+  'provider' = 'learn', 'algorithm' = 'naive-bayes',
+  'publish.interval' = '4 s', 'publish.min-rows' = '3000', 'publish.action' = 'register'
+);
+
+CREATE VIEW judged AS
+SELECT r.vibration, r.temperature, r.version, r.alerted, f.pump IS NOT NULL AS failed
+FROM ML_PREDICT(TABLE clean, MODEL failure, DESCRIPTOR(vibration, temperature)) r
+LEFT JOIN (SELECT * FROM reports WHERE failed) f ON f.pump = r.pump AND f.ts BETWEEN r.ts AND r.ts + INTERVAL '30' SECOND;
+
+CREATE TABLE guards (version BIGINT, judged BIGINT, false_alerts BIGINT, wrong BIGINT)
+WITH ('connector' = 'model-guard', 'model' = 'failure');
+
+INSERT INTO guards
+SELECT version, 1, IF(alerted AND NOT failed, 1, 0), IF(alerted <> failed, 1, 0) FROM judged WHERE version IS NOT NULL;
+
+-- How often the learner was right, before it learned from the row.
+CREATE TABLE quality (model STRING, accuracy DOUBLE, PRIMARY KEY (model) NOT ENFORCED)
+WITH ('connector' = 'redis', 'url' = 'redis://${redis}', 'mode' = 'hash', 'key.prefix' = 'learner:');
+
+INSERT INTO quality
+SELECT 'failure', ML_ACCURACY(failed, alerted) FROM ML_LEARN(
+  TABLE (SELECT vibration, temperature, failed FROM judged), MODEL failure, DESCRIPTOR(failed), DESCRIPTOR(vibration, temperature));

@@ -1,0 +1,171 @@
+//! The changes of a model's state. Each function makes the next entry of the log from the state before it.
+
+use crate::{Result, rollout};
+use ef_proto::error::{Code, Error};
+use ef_proto::model::{CHAMPION, check_name};
+use ef_proto::plan::{Publish, PublishAction};
+use ef_proto::wire::generated::control::{ChangeModelRequest, ModelChange, ModelState, Rollout, RolloutPlan};
+
+/// `rollback` goes back through this many champions.
+const EARLIER_MAX: usize = 32;
+const ALIASES_MAX: usize = 64;
+const REASON_CHARS_MAX: usize = 500;
+
+/// The entry that is being made.
+pub struct Next {
+    pub model: String,
+    pub number: u32,
+    pub at_ms: u64,
+    /// The state before it.
+    pub state: ModelState,
+}
+
+pub fn champion(state: &ModelState) -> Option<u32> {
+    state.aliases.get(CHAMPION).copied()
+}
+
+impl Next {
+    /// The entry, without its author.
+    pub fn entry(self, kind: &str, message: String) -> ModelChange {
+        let Next { number, at_ms, state, .. } = self;
+        ModelChange { number, at_ms, by: String::new(), kind: kind.into(), message, state: Some(state) }
+    }
+
+    /// What a user asks for. The caller has checked that the version exists.
+    pub fn requested(self, request: &ChangeModelRequest) -> Result<ModelChange> {
+        let alias = if request.alias.is_empty() { CHAMPION } else { &request.alias };
+        let mut entry = match request.action.as_str() {
+            "promote" => self.promote(alias, request.version),
+            "rollout" => self.roll_out(request.version, rollout::plan(&request.options).map_err(Error::invalid)?),
+            "rollback" => self.roll_back(),
+            other => Err(Error::invalid(format!("the action is `{other}`; accepted: promote, rollout, rollback"))),
+        }?;
+        if !request.reason.is_empty() {
+            entry.message.push_str(": ");
+            entry.message.extend(request.reason.chars().take(REASON_CHARS_MAX));
+        }
+        Ok(entry)
+    }
+
+    /// Moves an alias. A new champion ends the rollout.
+    pub fn promote(mut self, alias: &str, version: u32) -> Result<ModelChange> {
+        check_name("alias", alias).map_err(Error::invalid)?;
+        let state = &mut self.state;
+        let before = state.aliases.insert(alias.into(), version).filter(|before| *before != version);
+        if state.aliases.len() > ALIASES_MAX {
+            return Err(Error::invalid(format!("model `{}` has {ALIASES_MAX} aliases, the most", self.model)));
+        }
+        let mut message = format!("version {version} is {alias}");
+        message.extend(before.map(|before| format!(" in the place of version {before}")));
+        if alias == CHAMPION {
+            state.earlier.extend(before);
+            state.earlier.drain(..state.earlier.len().saturating_sub(EARLIER_MAX));
+            let ended = state.rollout.take().filter(|rollout| rollout.candidate != version);
+            message.extend(ended.map(|rollout| format!("; the rollout of version {} ends", rollout.candidate)));
+        }
+        Ok(self.entry("PROMOTE", message))
+    }
+
+    /// Ends the rollout. Without one, the champion before the present one returns.
+    pub fn roll_back(mut self) -> Result<ModelChange> {
+        let champion = champion(&self.state).unwrap_or_default();
+        if let Some(Rollout { candidate, .. }) = self.state.rollout.take() {
+            return Ok(self.entry("ROLLBACK", format!("version {candidate} is taken back, version {champion} stays")));
+        }
+        let Some(earlier) = self.state.earlier.pop() else {
+            let message = format!("model `{}` has no rollout and no earlier champion to go back to", self.model);
+            return Err(Error::new(Code::Conflict, message));
+        };
+        self.state.aliases.insert(CHAMPION.into(), earlier);
+        Ok(self.entry("ROLLBACK", format!("version {champion} is taken back, version {earlier} is champion again")))
+    }
+
+    pub fn roll_out(mut self, candidate: u32, plan: RolloutPlan) -> Result<ModelChange> {
+        let model = &self.model;
+        let conflict = |message: String| Err(Error::new(Code::Conflict, message));
+        match (champion(&self.state), &self.state.rollout) {
+            (None, _) => return conflict(format!("model `{model}` has no champion to compare with; promote one")),
+            (Some(champion), _) if champion == candidate => {
+                return conflict(format!("version {candidate} of `{model}` is the champion already"));
+            }
+            (_, Some(Rollout { candidate, .. })) => {
+                return conflict(format!(
+                    "version {candidate} of `{model}` is being rolled out; end that first with `efctl model rollback` or \
+                     `efctl model promote`"
+                ));
+            }
+            _ => {}
+        }
+        let (id, since_ms, plan) = (self.number, self.at_ms, Some(plan));
+        let started = Rollout { id, candidate, plan, since_ms, ..Rollout::default() };
+        let message = rollout::shown(&started);
+        self.state.rollout = Some(started);
+        Ok(self.entry("ROLLOUT", message))
+    }
+
+    /// What follows from a version that a job has learned. None: the log has it already. A rollout under way is never
+    /// interrupted, and the first version needs none.
+    pub fn learned(mut self, version: u32, publish: &Publish) -> Result<Option<ModelChange>> {
+        if version <= self.state.learned {
+            return Ok(None);
+        }
+        self.state.learned = version;
+        let entry = match (champion(&self.state), &self.state.rollout, publish.action) {
+            (None, ..) | (_, None, PublishAction::Promote) => self.promote(CHAMPION, version)?,
+            // A user has promoted it since it was stored.
+            (Some(champion), ..) if champion == version => return Ok(None),
+            (_, None, PublishAction::Rollout) => {
+                self.roll_out(version, rollout::plan(&publish.rollout).map_err(Error::invalid)?)?
+            }
+            (_, _, PublishAction::Register) => self.entry("REGISTER", format!("version {version} is registered")),
+            (_, Some(Rollout { candidate, .. }), _) => {
+                let message = format!("version {version} is only registered: version {candidate} is being rolled out");
+                self.entry("REGISTER", message)
+            }
+        };
+        Ok(Some(entry))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(entry: &ModelChange) -> Next {
+        let state = entry.state.clone().unwrap_or_default();
+        Next { model: "m".into(), number: entry.number + 1, at_ms: 5, state }
+    }
+
+    fn champion_of(entry: &ModelChange) -> Option<u32> {
+        champion(entry.state.as_ref()?)
+    }
+
+    #[test]
+    fn rollback_ends_a_rollout_first_and_then_walks_back_through_the_champions() {
+        let mut entry = ModelChange::default();
+        for version in [1, 2, 2, 3] {
+            entry = after(&entry).promote(CHAMPION, version).unwrap();
+        }
+        entry = after(&entry).roll_out(4, rollout::plan(&Default::default()).unwrap()).unwrap();
+        assert_eq!(after(&entry).roll_out(5, RolloutPlan::default()).unwrap_err().code, Code::Conflict);
+        for champion in [3, 2, 1] {
+            entry = after(&entry).roll_back().unwrap();
+            assert_eq!(champion_of(&entry), Some(champion));
+        }
+        assert_eq!(after(&entry).roll_back().unwrap_err().code, Code::Conflict);
+    }
+
+    #[test]
+    fn learned_version_is_acted_on_once_and_interrupts_no_rollout() {
+        let (action, rollout) = (PublishAction::Rollout, Default::default());
+        let publish = Publish { interval_ms: 1, on_loss: false, on_drift: false, min_rows: 1, action, rollout };
+        let mut entry = ModelChange::default();
+        for (version, kind) in [(1, "PROMOTE"), (2, "ROLLOUT"), (3, "REGISTER")] {
+            entry = after(&entry).learned(version, &publish).unwrap().unwrap();
+            assert_eq!(entry.kind, kind);
+        }
+        entry = after(&entry).roll_back().unwrap();
+        assert_eq!(after(&entry).learned(2, &publish), Ok(None), "a repeated commit does not start it again");
+        assert_eq!(champion_of(&entry), Some(1));
+    }
+}

@@ -1,0 +1,134 @@
+//! Counts of bad rows by version, and the sequential test that compares a candidate with the champion.
+//!
+//! A test at 5 % that is repeated at every checkpoint rolls back a third of the harmless candidates. This one is the mixture
+//! sequential probability ratio test, which keeps its error rate however often it is repeated.
+
+use ef_proto::wire::generated::control::Tally;
+use std::collections::BTreeMap;
+
+/// The share of harmless candidates that may be rolled back.
+const ALPHA: f64 = 0.05;
+
+/// With fewer rows on one side, the difference of the rates is not normally distributed.
+pub const ROWS_MIN: u64 = 30;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Rate {
+    pub rows: u64,
+    pub bad: u64,
+}
+
+impl Rate {
+    /// Counts come from users' queries: they may be negative, or have more bad rows than rows.
+    pub fn new(rows: i64, bad: i64) -> Rate {
+        let rows = rows.max(0);
+        Rate { rows: rows as u64, bad: bad.clamp(0, rows) as u64 }
+    }
+
+    pub fn share(self) -> f64 {
+        self.bad as f64 / self.rows as f64
+    }
+}
+
+/// Whether the candidate has a higher rate of bad rows. `harm`: the difference that the test is most sensitive to. `tests`: the
+/// number of guards, which share the error rate.
+pub fn is_worse(candidate: Rate, champion: Rate, harm: f64, tests: usize) -> bool {
+    if candidate.rows.min(champion.rows) < ROWS_MIN || candidate.share() <= champion.share() {
+        return false;
+    }
+    let rows = [candidate.rows as f64, champion.rows as f64];
+    let pooled = (candidate.bad as f64 + champion.bad as f64) / (rows[0] + rows[1]);
+    // With rare bad rows a few of them are far more likely than the normal distribution says, so the larger estimate counts.
+    let spread = |share: f64| share * (1.0 - share);
+    let apart = spread(candidate.share()) / rows[0] + spread(champion.share()) / rows[1];
+    let variance = apart.max(spread(pooled) * (1.0 / rows[0] + 1.0 / rows[1]));
+    let (z2, tau2) = ((candidate.share() - champion.share()).powi(2) / variance, harm * harm);
+    let log_ratio = 0.5 * (variance / (variance + tau2)).ln() + z2 * tau2 / (2.0 * (variance + tau2));
+    log_ratio > (tests.max(1) as f64 / ALPHA).ln()
+}
+
+/// The sums by model, version and guard. Of the counts of rollouts, those of the newest one stay.
+pub fn sum<'a>(tallies: impl IntoIterator<Item = &'a Tally>) -> Vec<Tally> {
+    let mut sums: BTreeMap<(&str, u32, &str), Tally> = BTreeMap::new();
+    for tally in tallies {
+        let Tally { model, version, guard, .. } = tally;
+        let empty = || Tally { model: model.clone(), version: *version, guard: guard.clone(), ..Tally::default() };
+        let sum = sums.entry((model, *version, guard)).or_insert_with(empty);
+        (sum.rows, sum.bad) = (sum.rows.saturating_add(tally.rows), sum.bad.saturating_add(tally.bad));
+        add_to_rollout(sum, tally.rollout, tally.rollout_rows, tally.rollout_bad);
+    }
+    sums.into_values().collect()
+}
+
+/// Counts rows during the rollout with this id; 0: outside of one.
+pub fn count(tally: &mut Tally, rollout: u32, rows: i64, bad: i64) {
+    (tally.rows, tally.bad) = (tally.rows.saturating_add(rows), tally.bad.saturating_add(bad));
+    // A savepoint may have brought a higher id from another registry.
+    if rollout != 0 && rollout < tally.rollout {
+        tally.rollout = 0;
+    }
+    add_to_rollout(tally, rollout, rows, bad);
+}
+
+fn add_to_rollout(tally: &mut Tally, rollout: u32, rows: i64, bad: i64) {
+    if rollout > tally.rollout {
+        (tally.rollout, tally.rollout_rows, tally.rollout_bad) = (rollout, 0, 0);
+    }
+    if rollout == tally.rollout && rollout != 0 {
+        tally.rollout_rows = tally.rollout_rows.saturating_add(rows);
+        tally.rollout_bad = tally.rollout_bad.saturating_add(bad);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rand::rngs::SmallRng;
+    use rand::{Rng, SeedableRng};
+
+    /// The share of 500 rollouts that are stopped within 60 looks, each after 100 rows of the candidate and 900 of the champion.
+    fn rolled_back(candidate: f64, champion: f64) -> f64 {
+        let is_stopped = |seed: &u64| {
+            let mut chance = SmallRng::seed_from_u64(*seed);
+            let mut rates = [Rate::default(); 2];
+            (0..60).any(|_| {
+                for (rate, (rows, share)) in rates.iter_mut().zip([(100, candidate), (900, champion)]) {
+                    rate.rows += rows;
+                    rate.bad += (0..rows).filter(|_| chance.random_bool(share)).count() as u64;
+                }
+                is_worse(rates[0], rates[1], 0.02, 1)
+            })
+        };
+        (0..500).filter(is_stopped).count() as f64 / 500.0
+    }
+
+    #[test]
+    fn harmless_candidates_stay_and_doubled_errors_are_rolled_back() {
+        let (same, doubled) = (rolled_back(0.05, 0.05), rolled_back(0.1, 0.05));
+        println!("rolled back: {same} of identical versions, {doubled} with doubled errors");
+        assert!(same <= 0.05 && doubled >= 0.99, "{same}, {doubled}");
+    }
+
+    #[test]
+    fn extremes_have_a_verdict() {
+        let worse = |candidate, champion| is_worse(Rate::new(100, candidate), Rate::new(100, champion), 0.02, 3);
+        assert!(worse(100, 0) && worse(1000, -5), "a candidate that always fails");
+        assert!(!worse(0, 0) && !worse(100, 100) && !worse(0, 100) && !worse(1, 0));
+        assert!(!is_worse(Rate::new(3, 3), Rate::new(1000, 0), 0.02, 1), "too few rows");
+    }
+
+    #[test]
+    fn sums_keep_the_counts_of_the_newest_rollout_in_any_order() {
+        let counted = |rollout, rows| {
+            let mut tally = Tally::default();
+            count(&mut tally, 0, 100, 1);
+            count(&mut tally, rollout, rows, 1);
+            tally
+        };
+        let parts = [counted(3, 10), counted(7, 20), counted(0, 40), counted(7, 30)];
+        for sums in [sum(&parts), sum(parts.iter().rev())] {
+            let [Tally { rows, bad, rollout, rollout_rows, rollout_bad, .. }] = sums[..] else { panic!("{sums:?}") };
+            assert_eq!((rows, bad, rollout, rollout_rows, rollout_bad), (500, 8, 7, 50, 2));
+        }
+    }
+}

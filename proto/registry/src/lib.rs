@@ -1,0 +1,24 @@
+//! The registry of models, which coordinator, worker and `efctl` open in the same way.
+//!
+//! ```text
+//! models/NAME/v/00000004.json      a version
+//! models/NAME/log/00000017.json    a change, with the whole state after it
+//! blobs/sha256/9f…                 a file, once
+//! ```
+//!
+//! Objects are only created. Of two writers that take the same number one fails, reads the other's object, and takes the next
+//! number: so the log needs no other consensus. `objects` does the I/O; all other modules are pure.
+
+pub mod changes;
+pub mod guard;
+mod objects;
+pub mod profile;
+pub mod rollout;
+pub mod serving;
+
+pub use objects::{FILE_BYTES_MAX, Registry, sha256};
+
+/// A file travels in parts of this size.
+pub const PART_BYTES: usize = 256 << 10;
+
+type Result<T> = std::result::Result<T, ef_proto::error::Error>;

@@ -1,0 +1,360 @@
+//! Reads and creates the registry's objects.
+
+#[cfg(test)]
+mod tests;
+
+use crate::Result;
+use crate::changes::{Next, champion};
+use bytes::Bytes;
+use ef_proto::error::{Code, Error};
+use ef_proto::model::{CHAMPION, check_name};
+use ef_proto::plan::Publish;
+use ef_proto::wire::generated::control::{ChangeModelRequest, ModelChange, ModelDescription, ModelVersion};
+use ef_store::{Created, Location, Options, Patience, Root};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use sha2::{Digest, Sha256};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// A larger file is refused: it is held in memory while it is stored or loaded.
+pub const FILE_BYTES_MAX: u64 = 256 << 20;
+
+/// A commit that is repeated after a crash looks for its version among this many of the newest.
+const REPEATS_WITHIN: u32 = 100;
+
+/// The most entries of a history, and the versions of a description.
+const HISTORY_MAX: u32 = 1000;
+const DESCRIBED: u32 = 10;
+
+/// The two numbered series of a model.
+const VERSIONS: &str = "v";
+const LOG: &str = "log";
+
+#[derive(Clone, Debug)]
+pub struct Registry {
+    root: Root,
+    /// The highest number seen in each series, by its directory.
+    seen: Arc<Mutex<BTreeMap<String, u32>>>,
+}
+
+/// Hexadecimal.
+pub fn sha256(bytes: &[u8]) -> String {
+    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn directory(model: &str, series: &str) -> Result<String> {
+    check_name("model", model).map_err(Error::invalid)?;
+    Ok(format!("models/{model}/{series}"))
+}
+
+fn numbered(model: &str, series: &str, number: u32) -> Result<String> {
+    Ok(format!("{}/{number:08}.json", directory(model, series)?))
+}
+
+fn blob_path(sha256: &str) -> Result<String> {
+    match sha256.len() == 64 && sha256.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
+        true => Ok(format!("blobs/sha256/{sha256}")),
+        false => Err(Error::invalid("a sha256 of 64 hexadecimal digits in lower case is expected")),
+    }
+}
+
+async fn hashed(bytes: Bytes) -> Result<String> {
+    let hashing = tokio::task::spawn_blocking(move || sha256(&bytes));
+    hashing.await.map_err(|e| Error::new(Code::Internal, format!("hashing a model: {e}")))
+}
+
+impl Registry {
+    /// `location`: a directory or URL.
+    pub fn open(location: &str, options: &Options) -> Result<Registry> {
+        let root = Root::open(&Location::parse(location)?, options, Patience::Full)?;
+        Ok(Registry { root, seen: Arc::default() })
+    }
+
+    pub fn is_local(&self) -> bool {
+        self.root.local.is_some()
+    }
+
+    pub async fn models(&self) -> Result<Vec<String>> {
+        let mut names = self.root.directories("models").await?;
+        names.retain(|name| check_name("model", name).is_ok());
+        Ok(names)
+    }
+
+    async fn numbers(&self, model: &str, series: &str) -> Result<BTreeSet<u32>> {
+        let names = self.root.names(&directory(model, series)?).await?;
+        Ok(names.iter().filter_map(|name| name.rsplit('/').next()?.strip_suffix(".json")?.parse().ok()).collect())
+    }
+
+    /// The highest number of a series; 0: it is empty. Only the first call lists the series.
+    async fn last(&self, model: &str, series: &str) -> Result<u32> {
+        let directory = directory(model, series)?;
+        let seen = || self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = seen().get(&directory).copied();
+        let mut last = match known {
+            Some(last) => last,
+            None => self.numbers(model, series).await?.last().copied().unwrap_or(0),
+        };
+        while self.root.exists(&numbered(model, series, last + 1)?).await? {
+            last += 1;
+        }
+        if last > 0 {
+            seen().insert(directory, last);
+        }
+        Ok(last)
+    }
+
+    async fn read<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        let bytes = self.root.read(path).await?;
+        serde_json::from_slice(&bytes)
+            .map_err(|e| Error::corrupt(format!("`{}` is damaged: {e}", self.root.show(path))))
+    }
+
+    async fn create(&self, path: &str, value: &impl Serialize) -> Result<Created> {
+        self.root.create(path, serde_json::to_vec(value).expect("plain data").into()).await
+    }
+
+    pub async fn version(&self, model: &str, number: u32) -> Result<ModelVersion> {
+        match self.read(&numbered(model, VERSIONS, number)?).await {
+            Err(error) if error.code == Code::NotFound => {
+                let last = self.check_known(model).await?;
+                Err(Error::new(
+                    Code::NotFound,
+                    format!("model `{model}` has no version {number}; the newest is {last}"),
+                ))
+            }
+            read => read,
+        }
+    }
+
+    /// The version with this number or alias.
+    pub async fn find(&self, model: &str, version: &str) -> Result<ModelVersion> {
+        if let Ok(number) = version.parse() {
+            return self.version(model, number).await;
+        }
+        self.check_known(model).await?;
+        let aliases = self.latest(model).await?.state.unwrap_or_default().aliases;
+        let known = aliases.keys().cloned().collect::<Vec<_>>().join(", ");
+        let missing = || format!("model `{model}` has no alias `{version}`; accepted: a number, or one of: {known}");
+        self.version(model, *aliases.get(version).ok_or_else(|| Error::new(Code::NotFound, missing()))?).await
+    }
+
+    /// The newest version of a model, which must exist.
+    async fn check_known(&self, model: &str) -> Result<u32> {
+        let last = self.last(model, VERSIONS).await?;
+        if last > 0 {
+            return Ok(last);
+        }
+        let known = self.models().await?;
+        let others = if known.is_empty() { String::new() } else { format!(" (it has {})", known.join(", ")) };
+        let message =
+            format!("the registry has no model `{model}`{others}; `efctl model register {model} FILE` adds it");
+        Err(Error::new(Code::NotFound, message))
+    }
+
+    /// The file with this sha256, checked.
+    pub async fn file(&self, sha256: &str) -> Result<Bytes> {
+        let path = blob_path(sha256)?;
+        let bytes = self.root.read(&path).await?;
+        match hashed(bytes.clone()).await? == sha256 {
+            true => Ok(bytes),
+            false => Err(Error::corrupt(format!("`{}` is damaged: it has another sha256", self.root.show(&path)))),
+        }
+    }
+
+    pub async fn has_file(&self, sha256: &str) -> Result<bool> {
+        self.root.exists(&blob_path(sha256)?).await
+    }
+
+    /// Stores a file, which must have the version's sha256 and length.
+    pub async fn put_file(&self, version: &ModelVersion, bytes: Bytes) -> Result<()> {
+        if bytes.len() as u64 != version.bytes || hashed(bytes.clone()).await? != version.sha256 {
+            return Err(Error::corrupt(format!("the file of model `{}` has arrived damaged", version.model)));
+        }
+        let path = blob_path(&version.sha256)?;
+        if self.root.create(&path, bytes.clone()).await? == Created::Theirs {
+            // Another content under this name is damage, which the good file repairs.
+            self.root.delete(&path).await?;
+            self.root.create(&path, bytes).await?;
+        }
+        Ok(())
+    }
+
+    /// Stores a version under the next number.
+    async fn add(&self, mut version: ModelVersion, bytes: Bytes) -> Result<ModelVersion> {
+        directory(&version.model, VERSIONS)?;
+        self.put_file(&version, bytes).await?;
+        loop {
+            version.number = self.last(&version.model, VERSIONS).await? + 1;
+            if self.create(&numbered(&version.model, VERSIONS, version.number)?, &version).await? == Created::Ours {
+                return Ok(version);
+            }
+        }
+    }
+
+    /// Stores a user's file. The first version of a model becomes its champion.
+    pub async fn register(&self, version: ModelVersion, bytes: Bytes, dry_run: bool) -> Result<ModelVersion> {
+        if dry_run {
+            return Ok(ModelVersion { number: self.last(&version.model, VERSIONS).await? + 1, ..version });
+        }
+        let version = self.add(version, bytes).await?;
+        let entry = |next: Next| match champion(&next.state) {
+            None => next.promote(CHAMPION, version.number).map(Some),
+            Some(_) => Ok(Some(next.entry("REGISTER", format!("version {} is registered", version.number)))),
+        };
+        self.append(&version.model, &version.by, version.at_ms, entry).await?;
+        Ok(version)
+    }
+
+    /// Stores a learned version once, however often the commit of its checkpoint is repeated, and acts on it once.
+    pub async fn publish(&self, version: ModelVersion, bytes: Bytes, publish: &Publish, now_ms: u64) -> Result<u32> {
+        let (model, last) = (version.model.clone(), self.last(&version.model, VERSIONS).await?);
+        let mut found = None;
+        for number in (last.saturating_sub(REPEATS_WITHIN) + 1..=last).rev() {
+            let known = self.version(&model, number).await?;
+            if (&known.checkpoint, &known.sha256) == (&version.checkpoint, &version.sha256) {
+                found = Some(known);
+                break;
+            }
+        }
+        let version = match found {
+            Some(known) => known,
+            None => self.add(version, bytes).await?,
+        };
+        self.append(&model, &version.by, now_ms, |next| next.learned(version.number, publish)).await?;
+        Ok(version.number)
+    }
+
+    /// The last entry of a model's log; the default if it has none.
+    pub async fn latest(&self, model: &str) -> Result<ModelChange> {
+        let mut latest = ModelChange::default();
+        self.refresh(model, &mut latest).await?;
+        Ok(latest)
+    }
+
+    /// Replaces an entry by the last one. Where there is no newer one, that is a single request.
+    pub async fn refresh(&self, model: &str, known: &mut ModelChange) -> Result<()> {
+        let last = self.last(model, LOG).await?;
+        if last > known.number {
+            *known = ModelChange { number: last, ..self.read(&numbered(model, LOG, last)?).await? };
+        }
+        Ok(())
+    }
+
+    /// Appends the entry that `make` gives, if it gives one. `make` is called again when another writer was first.
+    pub async fn append(
+        &self,
+        model: &str,
+        by: &str,
+        at_ms: u64,
+        make: impl Fn(Next) -> Result<Option<ModelChange>>,
+    ) -> Result<Option<ModelChange>> {
+        loop {
+            let Some(entry) = make(self.next(model, at_ms).await?)? else { return Ok(None) };
+            let entry = ModelChange { by: by.into(), ..entry };
+            if self.create(&numbered(model, LOG, entry.number)?, &entry).await? == Created::Ours {
+                return Ok(Some(entry));
+            }
+        }
+    }
+
+    async fn next(&self, model: &str, at_ms: u64) -> Result<Next> {
+        let ModelChange { number, state, .. } = self.latest(model).await?;
+        Ok(Next { model: model.into(), number: number + 1, at_ms, state: state.unwrap_or_default() })
+    }
+
+    /// Promotes, starts a rollout, or rolls back.
+    pub async fn change(&self, request: &ChangeModelRequest, by: &str, now_ms: u64) -> Result<ModelChange> {
+        let model = &request.model;
+        self.check_known(model).await?;
+        if request.action != "rollback" {
+            self.version(model, request.version).await?;
+        }
+        if request.dry_run {
+            return self.next(model, now_ms).await?.requested(request);
+        }
+        Ok(self.append(model, by, now_ms, |next| next.requested(request).map(Some)).await?.unwrap_or_default())
+    }
+
+    /// The newest entries of a model's log, the oldest first.
+    pub async fn history(&self, model: &str, most: u32) -> Result<Vec<ModelChange>> {
+        self.check_known(model).await?;
+        let (last, mut changes) = (self.last(model, LOG).await?, Vec::new());
+        for number in last.saturating_sub(most.min(HISTORY_MAX)) + 1..=last {
+            match self.read(&numbered(model, LOG, number)?).await {
+                // A mirror keeps only its newest entries.
+                Err(error) if error.code == Code::NotFound => {}
+                read => changes.push(read?),
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Versions and state of a model, without its uses.
+    pub async fn describe(&self, model: &str) -> Result<ModelDescription> {
+        self.described(model, DESCRIBED).await
+    }
+
+    /// All models, each with its newest version and those that have an alias.
+    pub async fn list(&self) -> Result<Vec<ModelDescription>> {
+        let mut all = Vec::new();
+        for model in self.models().await? {
+            match self.described(&model, 1).await {
+                // Its first version is being stored.
+                Err(error) if error.code == Code::NotFound => {}
+                described => all.push(described?),
+            }
+        }
+        Ok(all)
+    }
+
+    async fn described(&self, model: &str, newest: u32) -> Result<ModelDescription> {
+        let (last, change) = (self.check_known(model).await?, self.latest(model).await?);
+        let mut numbers: BTreeSet<u32> = (last.saturating_sub(newest) + 1..=last).collect();
+        if let Some(state) = &change.state {
+            numbers.extend(state.aliases.values().chain(state.rollout.iter().map(|rollout| &rollout.candidate)));
+        }
+        let mut versions = Vec::new();
+        for number in numbers {
+            match self.version(model, number).await {
+                // A mirror has only the versions that its site needs.
+                Err(error) if error.code == Code::NotFound => {}
+                read => versions.push(read?),
+            }
+        }
+        Ok(ModelDescription { name: model.into(), versions, change: Some(change), ..ModelDescription::default() })
+    }
+
+    /// For a mirror: stores a version under the number that it has at the parent, in the place of another with that number.
+    pub async fn mirror_version(&self, version: &ModelVersion) -> Result<()> {
+        let path = numbered(&version.model, VERSIONS, version.number)?;
+        if self.create(&path, version).await? == Created::Theirs {
+            self.root.delete(&path).await?;
+            self.create(&path, version).await?;
+        }
+        let directory = directory(&version.model, VERSIONS)?;
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner).remove(&directory);
+        Ok(())
+    }
+
+    /// For a mirror, which has one writer: deletes all but the `newest` versions and entries of each model. The versions that
+    /// `is_needed` names stay too.
+    pub async fn prune(&self, newest: usize, is_needed: impl Fn(&str, u32) -> bool) -> Result<()> {
+        let mut files = BTreeSet::new();
+        for model in self.models().await? {
+            for number in self.numbers(&model, LOG).await?.into_iter().rev().skip(newest) {
+                self.root.delete(&numbered(&model, LOG, number)?).await?;
+            }
+            for (age, number) in self.numbers(&model, VERSIONS).await?.into_iter().rev().enumerate() {
+                match age < newest || is_needed(&model, number) {
+                    true => drop(files.insert(blob_path(&self.version(&model, number).await?.sha256)?)),
+                    false => self.root.delete(&numbered(&model, VERSIONS, number)?).await?,
+                }
+            }
+        }
+        for unused in self.root.names("blobs").await?.into_iter().filter(|path| !files.contains(path)) {
+            self.root.delete(&unused).await?;
+        }
+        Ok(())
+    }
+}

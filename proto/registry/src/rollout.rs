@@ -1,0 +1,170 @@
+//! The rules of a rollout: `step(entry, evidence) -> the next entry`. All of its state is in the model's log, so a coordinator
+//! that starts again goes on in the same stage.
+//!
+//! A candidate is taken back as soon as one guard shows harm. It goes to the next stage when the stage has lasted long enough
+//! and each guard has judged enough of its rows. Sites that are away add no rows, and hold nothing back.
+
+mod options;
+#[cfg(test)]
+mod tests;
+
+pub use options::{OPTIONS, plan};
+
+use crate::changes::{Next, champion};
+use crate::guard::{ROWS_MIN, Rate, is_worse};
+use ef_proto::keys::hash_bytes;
+use ef_proto::model::{BUCKETS, CHAMPION, bucket, shown_share};
+use ef_proto::place::Selector;
+use ef_proto::plan::Score;
+use ef_proto::wire::generated::control::{ModelChange, ModelUse, Rollout, RolloutPlan, Stage, Tally};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What jobs and sites report of one model.
+#[derive(Clone, Copy)]
+pub struct Evidence<'a> {
+    /// Sums, as [`guard::sum`](crate::guard::sum) makes them.
+    pub tallies: &'a [Tally],
+    pub uses: &'a [ModelUse],
+}
+
+#[derive(Debug, PartialEq)]
+pub enum Step {
+    /// Nothing changes; the text says what the rollout waits for.
+    Wait(String),
+    Append(Box<ModelChange>),
+}
+
+pub fn stage(rollout: &Rollout) -> Option<&Stage> {
+    rollout.plan.as_ref()?.stages.get(rollout.stage as usize)
+}
+
+/// `version 4 scores for 10% of the keys at sites plant=a (stage 2 of 4)`.
+pub fn shown(rollout: &Rollout) -> String {
+    let Stage { share, sites } = stage(rollout).cloned().unwrap_or_default();
+    let sites = match options::share(&sites) {
+        _ if sites.is_empty() => String::new(),
+        Some(_) => format!(" at {sites} of the sites"),
+        None => format!(" at sites {sites}"),
+    };
+    let stages = rollout.plan.as_ref().map_or(0, |plan| plan.stages.len());
+    format!(
+        "version {} scores {}{sites} (stage {} of {stages})",
+        rollout.candidate,
+        shown_share(share),
+        rollout.stage + 1
+    )
+}
+
+/// Whether a site takes part in the present stage. The top, whose name is empty, takes part only when all sites do.
+pub fn includes(rollout: &Rollout, site: &str, labels: &BTreeMap<String, String>) -> bool {
+    match stage(rollout).map_or("", |stage| &stage.sites) {
+        "" => true,
+        _ if site.is_empty() => false,
+        sites if options::share(sites).is_some() => site_bucket(rollout, site) < rollout.site_buckets,
+        sites => Selector::parse(sites).is_ok_and(|selector| selector.matches(site, labels)),
+    }
+}
+
+fn site_bucket(rollout: &Rollout, site: &str) -> u32 {
+    bucket(rollout.id, hash_bytes(site.as_bytes()))
+}
+
+/// The reason to take the candidate back, if there is one. A site asks this too, of its own counts.
+pub fn harm(rollout: &Rollout, champion: u32, evidence: Evidence<'_>) -> Option<String> {
+    if let Some(refused) = evidence.uses.iter().find(|used| used.refused_rollout == rollout.id) {
+        let at = if refused.site.is_empty() { String::new() } else { format!(" at site `{}`", refused.site) };
+        return Some(format!("job `{}`{at}: {}", refused.job, refused.reason));
+    }
+    let (plan, guards) = (rollout.plan.as_ref()?, guards(rollout, evidence));
+    guards.iter().find_map(|guard| {
+        let (new, _) = rates(rollout, rollout.candidate, guard, evidence);
+        // The champion's rows of the same time, so that a change of the data is not blamed on the candidate. A candidate that
+        // has all keys from the start is compared with the champion's past.
+        let (during, ever) = rates(rollout, champion, guard, evidence);
+        let has_all = plan.stages.iter().all(|stage| stage.share == BUCKETS);
+        let old = if during.rows < ROWS_MIN && has_all { ever } else { during };
+        let shown = |rate: Rate| format!("{:.1}% of {} rows", 100.0 * rate.share(), rate.rows);
+        is_worse(new, old, plan.harm, guards.len())
+            .then(|| format!("guard `{guard}` counts {}, and {} of version {champion}", shown(new), shown(old)))
+    })
+}
+
+/// Looks at the rollout of `next.state`. None: there is none.
+pub fn step(mut next: Next, evidence: Evidence<'_>) -> Option<Step> {
+    let mut rollout = next.state.rollout.clone()?;
+    let RolloutPlan { stages, every_ms, min_rows, holds, .. } = rollout.plan.clone()?;
+    let append = |mut entry: ModelChange, why: &str| {
+        entry.message = format!("{}: {why}", entry.message);
+        Some(Step::Append(Box::new(entry)))
+    };
+    if let Some(why) = harm(&rollout, champion(&next.state)?, evidence) {
+        return append(next.roll_back().ok()?, &why);
+    }
+    if let Some((buckets, sites)) = widened(&rollout, evidence) {
+        rollout.site_buckets = buckets;
+        let message = shown(&rollout);
+        next.state.rollout = Some(rollout);
+        return append(next.entry("STEP", message), &format!("{sites} of the connected sites take part"));
+    }
+    let is_last = rollout.stage as usize + 1 >= stages.len();
+    if is_last && holds {
+        return Some(Step::Wait("a user to promote or roll back".into()));
+    }
+    let rows = |guard: &String| (guard.clone(), rates(&rollout, rollout.candidate, guard, evidence).0.rows);
+    let judged: BTreeMap<String, u64> = guards(&rollout, evidence).iter().map(rows).collect();
+    let is_shadow = stage(&rollout)?.share == 0;
+    // The rows of a shadow reach no query.
+    for (guard, rows) in judged.iter().filter(|(guard, _)| !is_shadow || Score::GUARDS.contains(&guard.as_str())) {
+        let new = rows.saturating_sub(rollout.judged.get(guard).copied().unwrap_or(0));
+        if new < min_rows {
+            return Some(Step::Wait(format!("rows: guard `{guard}` has {new} of {min_rows} in this stage")));
+        }
+    }
+    let left_ms = rollout.since_ms.saturating_add(every_ms).saturating_sub(next.at_ms);
+    if left_ms > 0 {
+        return Some(Step::Wait(format!("the end of this stage in {} s", left_ms.div_ceil(1000))));
+    }
+    let counts: Vec<String> = judged.iter().map(|(guard, rows)| format!("{rows} rows of `{guard}`")).collect();
+    let why = format!("no harm in {}", counts.join(", "));
+    if is_last {
+        return append(next.promote(CHAMPION, rollout.candidate).ok()?, &why);
+    }
+    (rollout.stage, rollout.since_ms, rollout.judged) = (rollout.stage + 1, next.at_ms, judged);
+    rollout.site_buckets = widened(&rollout, evidence).map_or(rollout.site_buckets, |(buckets, _)| buckets);
+    let message = shown(&rollout);
+    next.state.rollout = Some(rollout);
+    append(next.entry("STEP", message), &why)
+}
+
+/// The guards that decide. Those of an earlier stage stay, so that a job that is away for a moment is not forgotten.
+fn guards(rollout: &Rollout, evidence: Evidence<'_>) -> BTreeSet<String> {
+    let named = rollout.plan.iter().flat_map(|plan| &plan.guards);
+    let mut guards: BTreeSet<String> = named.chain(rollout.judged.keys()).cloned().collect();
+    if rollout.plan.as_ref().is_some_and(|plan| plan.guards.is_empty()) {
+        let counted = evidence.tallies.iter().map(|tally| &tally.guard);
+        guards.extend(counted.filter(|guard| !Score::GUARDS.contains(&guard.as_str())).cloned());
+    }
+    guards.insert(Score::ERRORS.into());
+    guards
+}
+
+/// The rate of a version during the rollout, and in all.
+fn rates(rollout: &Rollout, version: u32, guard: &str, evidence: Evidence<'_>) -> (Rate, Rate) {
+    let found = evidence.tallies.iter().find(|tally| tally.version == version && tally.guard == guard);
+    let during = found.filter(|tally| tally.rollout == rollout.id);
+    (
+        during.map(|tally| Rate::new(tally.rollout_rows, tally.rollout_bad)).unwrap_or_default(),
+        found.map(|tally| Rate::new(tally.rows, tally.bad)).unwrap_or_default(),
+    )
+}
+
+/// The buckets that give a stage its share of the connected sites, at least one, and the number of these sites. None: the stage
+/// has them, or names no share. Sites that have taken part stay.
+fn widened(rollout: &Rollout, evidence: Evidence<'_>) -> Option<(u32, usize)> {
+    let share = options::share(&stage(rollout)?.sites)?;
+    let connected = evidence.uses.iter().filter(|used| used.scores && !used.site.is_empty() && used.state != "AWAY");
+    let sites: BTreeSet<(u32, &str)> = connected.map(|used| (site_bucket(rollout, &used.site), &*used.site)).collect();
+    let wanted = (sites.len() * share as usize).div_ceil(BUCKETS as usize);
+    let (last, _) = sites.iter().nth(wanted.checked_sub(1)?)?;
+    (*last >= rollout.site_buckets).then_some((last + 1, wanted))
+}

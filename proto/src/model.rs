@@ -1,0 +1,173 @@
+//! Which versions of the registry's models a job scores with.
+//!
+//! A plan has a [`Reference`] to each model. The leader resolves them to an [`Assignment`], whose number is its generation. Each
+//! barrier carries the generation of the rows behind it, and the manifest of its checkpoint has the whole assignment.
+
+use crate::keys::{combine, hash_u64};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The alias that a reference means unless it names another. Rollouts move it.
+pub const CHAMPION: &str = "champion";
+
+/// Keys and sites are divided into this many buckets; a share is a number of them.
+pub const BUCKETS: u32 = 10_000;
+
+/// The start of an operator's blob that has only counts for guards. A job may lose these without a question to the user.
+pub const TALLIES: &[u8] = b"EFTALLY1";
+
+/// Option of a plan that `efctl run --registry` sets: the directory or URL of the registry.
+pub const REGISTRY: &str = "job.registry";
+
+/// The directory in a site's state that has the mirror of its parent's registry.
+pub const ABOVE: &str = "above";
+
+const NAME_BYTES_MAX: usize = 100;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Reference {
+    pub model: String,
+    /// Empty if `version` is given.
+    pub alias: String,
+    /// 0: the version that has the alias.
+    pub version: u32,
+    /// The job may start before the model has a version, because it learns the model itself.
+    pub optional: bool,
+}
+
+/// The versions of all references of a job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Assignment {
+    /// From 1. 0: the job has no references.
+    pub generation: u32,
+    /// In the order of `Plan::references`.
+    pub models: Vec<Served>,
+}
+
+/// The versions of one reference.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Served {
+    /// The reference as text.
+    pub reference: String,
+    /// None: the model has no version yet.
+    pub champion: Option<Pinned>,
+    pub candidate: Option<Pinned>,
+    /// The buckets whose keys the candidate scores. 0: it scores all rows in the shadow of the champion.
+    pub share: u32,
+    /// The id of the rollout under way, also where its candidate is not used. 0: none.
+    pub rollout: u32,
+}
+
+/// A version, and the address of its file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pinned {
+    pub number: u32,
+    pub sha256: String,
+}
+
+/// Refuses a name of a model or an alias that could not be a name in a path. `what`: it is, for the message.
+pub fn check_name(what: &str, name: &str) -> Result<(), String> {
+    let is_accepted = name.starts_with(|c: char| c.is_ascii_alphabetic())
+        && name.len() <= NAME_BYTES_MAX
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-'));
+    if is_accepted {
+        return Ok(());
+    }
+    let shown: String = name.chars().take(NAME_BYTES_MAX + 1).collect();
+    Err(format!(
+        "the {what} is named `{}`; accepted: a letter, then letters, digits, `_` and `-`, at most {NAME_BYTES_MAX} in all",
+        shown.escape_debug()
+    ))
+}
+
+/// The bucket of a key's or a site's hash in a rollout. Each rollout has other buckets, so that two do not meet the same keys.
+pub const fn bucket(rollout: u32, hash: u64) -> u32 {
+    (hash_u64(combine(hash_u64(rollout as u64), hash)) % BUCKETS as u64) as u32
+}
+
+impl Reference {
+    /// Reads what `Display` writes.
+    pub fn parse(text: &str) -> Option<Reference> {
+        let (model, alias, version) = match text.split_once('@') {
+            Some((model, alias)) => (model, check_name("alias", alias).ok().map(|()| alias)?, 0),
+            None => text.split_once('$').and_then(|(model, number)| Some((model, "", number.parse().ok()?)))?,
+        };
+        check_name("model", model).ok()?;
+        Some(Reference { model: model.into(), alias: alias.into(), version, optional: false })
+    }
+}
+
+/// `failure@champion`, or `failure$3`.
+impl fmt::Display for Reference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.version {
+            0 => write!(f, "{}@{}", self.model, self.alias),
+            version => write!(f, "{}${version}", self.model),
+        }
+    }
+}
+
+impl Assignment {
+    pub fn of(&self, reference: &Reference) -> Option<&Served> {
+        let reference = reference.to_string();
+        self.models.iter().find(|served| served.reference == reference)
+    }
+
+    /// Whether it has versions for exactly these references.
+    pub fn fits(&self, references: &[Reference]) -> bool {
+        self.models.len() == references.len() && references.iter().all(|reference| self.of(reference).is_some())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.generation == 0
+    }
+}
+
+/// For events: `failure@champion is version 3`.
+impl fmt::Display for Assignment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (at, served) in self.models.iter().enumerate() {
+            write!(f, "{}{}", if at == 0 { "" } else { "; " }, served.reference)?;
+            match &served.champion {
+                Some(champion) => write!(f, " is version {}", champion.number)?,
+                None => f.write_str(" has no version")?,
+            }
+            if let Some(candidate) = &served.candidate {
+                write!(f, ", with version {} {}", candidate.number, shown_share(served.share))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// `in the shadow`, or `for 10% of the keys`.
+pub fn shown_share(share: u32) -> String {
+    match (share, share % 100) {
+        (0, _) => "in the shadow".into(),
+        (_, 0) => format!("for {}% of the keys", share / 100),
+        (_, hundredths) => format!("for {}.{hundredths:02}% of the keys", share / 100),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn references_read_back_and_names_stay_inside_the_registry() {
+        for text in ["failure@champion", "pump-2$17"] {
+            assert_eq!(Reference::parse(text).map(|reference| reference.to_string()), Some(text.into()));
+        }
+        for text in ["failure", "../x@champion", "a@b/c", "a$x", "@champion", "a b$1", "ä@champion"] {
+            assert_eq!(Reference::parse(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn share_of_buckets_is_that_share_of_keys_and_two_rollouts_are_independent() {
+        let within = |rollout, key: u64| bucket(rollout, hash_u64(key)) < BUCKETS / 10;
+        let first = (0..100_000).filter(|key| within(1, *key)).count();
+        let both = (0..100_000).filter(|key| within(1, *key) && within(2, *key)).count();
+        assert!((9_600..10_400).contains(&first) && (850..1_150).contains(&both), "{first}, {both}");
+    }
+}

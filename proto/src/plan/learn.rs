@@ -1,0 +1,203 @@
+//! Operators that learn from the rows of a stream, one row after the other.
+
+use super::explain::{column_names, lasting};
+use super::validate::column;
+use super::*;
+
+/// `ML_LEARN`: input columns, then what the model said before it learned from the row.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Learn {
+    /// The declared columns without METADATA outputs. Its bindings name the outputs of [`Learner::graph_outputs`].
+    pub model: Model,
+    pub learner: Learner,
+    pub args: Vec<usize>,
+    /// None for k-means.
+    pub label: Option<usize>,
+    /// Each key has a model of its own.
+    pub keys: Vec<usize>,
+    pub ttl_ms: Option<u64>,
+    /// None: the model stays in the operator's state.
+    pub publish: Option<Publish>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Algorithm {
+    Linear,
+    Logistic,
+    Softmax,
+    NaiveBayes,
+    KMeans,
+    BoostedTrees,
+}
+
+/// An algorithm with its options.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Learner {
+    pub algorithm: Algorithm,
+    /// Inputs are standardised by their running mean and variance.
+    pub scales: bool,
+    /// The labels of a classifier, or the numbers of the clusters. Empty for a regression.
+    pub classes: Vec<String>,
+    pub rate: f64,
+    pub intercept_rate: f64,
+    pub l2: f64,
+    /// The largest gradient of the loss.
+    pub clip: f64,
+    /// The weight of a row of the second of two classes.
+    pub positive_weight: f64,
+    /// Trees are fitted to the newest rows: at most this many.
+    pub window_rows: u64,
+    /// A larger budget gives more trees.
+    pub budget: f64,
+    /// New trees replace the old ones only if their loss on the newest rows, which neither has seen, is lower.
+    pub only_better: bool,
+}
+
+/// When a learner makes a version, and what becomes of it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Publish {
+    /// 0: time alone makes no version.
+    pub interval_ms: u64,
+    pub on_loss: bool,
+    pub on_drift: bool,
+    /// Rows between two versions.
+    pub min_rows: u64,
+    pub action: PublishAction,
+    /// The options of the rollout, as the planner has checked them.
+    pub rollout: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PublishAction {
+    Promote,
+    Rollout,
+    Register,
+}
+
+/// `ML_CHANGE`: input columns, then whether the detector of the row's key has found a change at this row.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Change {
+    pub detector: Detector,
+    /// A column of type DOUBLE.
+    pub value: usize,
+    pub keys: Vec<usize>,
+    pub ttl_ms: Option<u64>,
+    /// ADWIN: its confidence. Page-Hinkley: the change that is tolerated.
+    pub delta: f64,
+    /// Of Page-Hinkley.
+    pub threshold: f64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Detector {
+    Adwin,
+    PageHinkley,
+}
+
+impl Algorithm {
+    /// With the values of `'algorithm'`.
+    pub const ALL: [(&str, Algorithm); 6] = [
+        ("linear-regression", Algorithm::Linear),
+        ("logistic-regression", Algorithm::Logistic),
+        ("softmax-regression", Algorithm::Softmax),
+        ("naive-bayes", Algorithm::NaiveBayes),
+        ("k-means", Algorithm::KMeans),
+        ("boosted-trees", Algorithm::BoostedTrees),
+    ];
+
+    pub fn name(self) -> &'static str {
+        Algorithm::ALL.iter().find(|(_, algorithm)| *algorithm == self).map_or("", |(name, _)| name)
+    }
+}
+
+impl Learner {
+    /// The names of the outputs of the graphs that it publishes.
+    pub fn graph_outputs(&self) -> &'static [&'static str] {
+        match self.algorithm {
+            Algorithm::KMeans => &["label"],
+            _ if self.classes.is_empty() => &["value"],
+            _ => &["label", "probabilities"],
+        }
+    }
+
+    /// The classes as numbers. None: they are texts.
+    pub fn numbered_classes(&self) -> Option<Vec<i64>> {
+        self.classes.iter().map(|class| class.parse().ok()).collect()
+    }
+}
+
+impl OperatorKind {
+    /// Whether the operator registers versions when their checkpoint is complete, as a sink publishes rows.
+    pub fn publishes_models(&self) -> bool {
+        matches!(self, OperatorKind::Learn(learn) if learn.publish.is_some())
+    }
+}
+
+impl Describe for Learn {
+    fn facts(&self) -> Facts {
+        Facts { sql: "an ML_LEARN", ..Facts::new(vec![Input::by_key(self.keys.iter().copied(), false)]) }
+    }
+
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+        let input = &inputs[0];
+        Column::picked(input, &self.keys, "key")?;
+        self.label.map(|label| column(input, label, "label")).transpose()?;
+        if self.label.is_none() != (self.learner.algorithm == Algorithm::KMeans) {
+            return Err("k-means has no label, and all other algorithms have one".into());
+        }
+        Ok(Column::passed(0, input, input.len()).chain(self.model.columns(input, &self.args)?).collect())
+    }
+
+    fn identity(&self) -> String {
+        // Rates may change; these decide what the parameters mean.
+        let Learner { algorithm, scales, classes, .. } = &self.learner;
+        let Learn { args, label, keys, .. } = self;
+        format!("learn {} {} {scales} {classes:?} {args:?} {label:?} {keys:?}", self.model.name, algorithm.name())
+    }
+
+    fn label(&self, _: &Schema) -> String {
+        format!("Learn({})", self.model.name)
+    }
+
+    fn text(&self, inputs: &[Schema], _: &Schema, _: Option<String>) -> String {
+        let names = |columns: &[usize]| column_names(&inputs[0], columns);
+        format!(
+            "Learn(model={} ({}), label=[{}], inputs=[{}], keys=[{}]{})",
+            self.model.name,
+            self.learner.algorithm.name(),
+            names(self.label.as_slice()),
+            names(&self.args),
+            names(&self.keys),
+            lasting(self.ttl_ms)
+        )
+    }
+}
+
+impl Describe for Change {
+    fn facts(&self) -> Facts {
+        Facts { sql: "an ML_CHANGE", ..Facts::new(vec![Input::by_key(self.keys.iter().copied(), false)]) }
+    }
+
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+        let input = &inputs[0];
+        Column::picked(input, &self.keys, "key")?;
+        if *column(input, self.value, "value")? != DataType::Float64 {
+            return Err(format!("column {} is not DOUBLE", self.value));
+        }
+        let changed = Column::made(DataType::Boolean, vec![self.value], "ML_CHANGE({})");
+        Ok(Column::passed(0, input, input.len()).chain([changed]).collect())
+    }
+
+    fn identity(&self) -> String {
+        format!("change {:?} {} {:?}", self.detector, self.value, self.keys)
+    }
+
+    fn label(&self, _: &Schema) -> String {
+        format!("Change({:?})", self.detector)
+    }
+
+    fn text(&self, inputs: &[Schema], _: &Schema, _: Option<String>) -> String {
+        let (value, keys) = (column_names(&inputs[0], &[self.value]), column_names(&inputs[0], &self.keys));
+        format!("Change({:?}, value={value}, keys=[{keys}]{})", self.detector, lasting(self.ttl_ms))
+    }
+}

@@ -1,0 +1,209 @@
+//! Operators that use a model of the registry, whose version changes at barriers.
+
+use super::explain::{column_names, field_names, name};
+use super::validate::column;
+use super::*;
+use crate::model::Reference;
+
+/// `ML_PREDICT` with a model of the registry: input columns, then the declared outputs.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Score {
+    pub reference: Reference,
+    /// The columns that each version must fit, without the METADATA outputs.
+    pub model: Model,
+    /// For each declared output: [`Score::VERSION`], [`Score::VARIANT`], or empty for the model's next output.
+    pub metadata: Vec<String>,
+    pub args: Vec<usize>,
+    /// The columns whose values decide between champion and candidate.
+    pub split_keys: Vec<usize>,
+    /// A call of the model that takes longer counts for the guard `latency`.
+    pub slow_ms: u64,
+}
+
+/// The first step of `ML_DRIFT`: each row once for each input of the model, with [`Bins::added`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Bins {
+    pub reference: Reference,
+    /// The names of the model's inputs.
+    pub features: Vec<String>,
+    /// Columns of type DOUBLE.
+    pub args: Vec<usize>,
+}
+
+/// Adds up the rows of a table on `'connector' = 'model-guard'`: a version, its judged rows, and a count for each guard. It
+/// passes no rows on.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Guard {
+    pub reference: Reference,
+    pub guards: Vec<String>,
+    /// The input is a changelog.
+    pub changelog: bool,
+}
+
+impl Score {
+    /// Keys of METADATA outputs.
+    pub const VERSION: &str = "version";
+    pub const VARIANT: &str = "variant";
+
+    /// The guards that each such operator counts.
+    pub const ERRORS: &str = "errors";
+    pub const LATENCY: &str = "latency";
+    pub const ALERTS: &str = "alerts";
+    pub const GUARDS: [&str; 3] = [Score::ERRORS, Score::LATENCY, Score::ALERTS];
+}
+
+impl Describe for Score {
+    fn facts(&self) -> Facts {
+        Facts::new(vec![Input::any(false)])
+    }
+
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+        let input = &inputs[0];
+        let mut scored = self.model.columns(input, &self.args)?.into_iter();
+        Column::picked(input, &self.split_keys, "split key")?;
+        let declared = self.metadata.iter().map(|key| match key.as_str() {
+            "" => scored.next().ok_or_else(|| "more declared outputs than the model has".to_string()),
+            Score::VERSION => Ok(Column::new(DataType::Int64)),
+            Score::VARIANT => Ok(Column::new(DataType::String)),
+            other => Err(format!("metadata `{other}` is not known")),
+        });
+        Column::passed(0, input, input.len()).map(Ok).chain(declared).collect()
+    }
+
+    fn identity(&self) -> String {
+        // The same as with a file: state downstream stays when a job moves its model into the registry.
+        format!("predict {} {:?}", self.model.name, self.args)
+    }
+
+    fn label(&self, _: &Schema) -> String {
+        format!("Predict({})", self.model.name)
+    }
+
+    fn text(&self, inputs: &[Schema], _: &Schema, _: Option<String>) -> String {
+        let (args, outputs) = (column_names(&inputs[0], &self.args), field_names(&self.model.outputs));
+        let keys = column_names(&inputs[0], &self.split_keys);
+        format!("Predict(model={}, inputs=[{args}], outputs=[{outputs}], split by=[{keys}])", self.reference)
+    }
+
+    fn added(&self, input: &Schema) -> String {
+        let args: Vec<String> = self.args.iter().map(|arg| name(input, *arg)).collect();
+        format!("{} of {args:?}", self.model.name)
+    }
+
+    fn reference(&self) -> Option<&Reference> {
+        Some(&self.reference)
+    }
+}
+
+impl Bins {
+    /// The bin of a value that is NULL or NaN.
+    pub const MISSING: i64 = -1;
+
+    /// The input's name, the version, the shares of the bins in its profile as f64 LE, and the bin of the value.
+    pub fn added() -> Vec<Field> {
+        let columns = [
+            ("__ef_feature", DataType::String),
+            ("__ef_version", DataType::Int64),
+            ("__ef_shares", DataType::Bytes),
+            ("__ef_bin", DataType::Int64),
+        ];
+        columns.into_iter().map(|(name, ty)| Field::new(name, ty, true)).collect()
+    }
+}
+
+impl Describe for Bins {
+    fn facts(&self) -> Facts {
+        Facts::new(vec![Input::any(false)])
+    }
+
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+        let input = &inputs[0];
+        let types = self.args.iter().map(|arg| column(input, *arg, "argument")).collect::<Result<Vec<_>, _>>()?;
+        if types.len() != self.features.len() || types.iter().any(|ty| **ty != DataType::Float64) {
+            return Err(format!("{} features need as many columns of type DOUBLE", self.features.len()));
+        }
+        let added = Bins::added().into_iter().enumerate().map(|(at, field)| match at {
+            3 => Column::made(field.ty, self.args.clone(), "ML_DRIFT({})"),
+            _ => Column::new(field.ty),
+        });
+        Ok(Column::passed(0, input, input.len()).chain(added).collect())
+    }
+
+    fn identity(&self) -> String {
+        format!("bins {} {:?}", self.reference.model, self.args)
+    }
+
+    fn label(&self, _: &Schema) -> String {
+        format!("Bins({})", self.reference.model)
+    }
+
+    fn text(&self, inputs: &[Schema], _: &Schema, _: Option<String>) -> String {
+        format!("Bins(model={}, inputs=[{}])", self.reference, column_names(&inputs[0], &self.args))
+    }
+
+    fn reference(&self) -> Option<&Reference> {
+        Some(&self.reference)
+    }
+}
+
+impl Guard {
+    pub const CONNECTOR: &str = "model-guard";
+
+    /// The guard whose count is that of wrong predictions: accuracy follows from it.
+    pub const WRONG: &str = "wrong";
+}
+
+impl Describe for Guard {
+    fn facts(&self) -> Facts {
+        let changes = if self.changelog { Changes::AsInputs } else { Changes::None };
+        Facts { changes, ..Facts::new(vec![Input::any(self.changelog)]) }
+    }
+
+    fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String> {
+        let (input, counts) = (&inputs[0], 2 + self.guards.len());
+        if input.len() != counts + usize::from(self.changelog)
+            || input.fields[..counts].iter().any(|field| field.ty != DataType::Int64)
+        {
+            return Err(format!("{counts} columns of type BIGINT are expected"));
+        }
+        Ok(Column::passed(0, input, input.len()).collect())
+    }
+
+    fn identity(&self) -> String {
+        format!("guard {} {:?}", self.reference.model, self.guards)
+    }
+
+    fn label(&self, _: &Schema) -> String {
+        format!("Guard({})", self.reference.model)
+    }
+
+    fn text(&self, _: &[Schema], _: &Schema, _: Option<String>) -> String {
+        format!("Guard(model={}, guards=[{}])", self.reference.model, self.guards.join(", "))
+    }
+
+    fn reference(&self) -> Option<&Reference> {
+        Some(&self.reference)
+    }
+}
+
+impl Plan {
+    /// The references of all operators, sorted, each once. One is optional only if it is so for all of its operators.
+    pub fn references(&self) -> Vec<Reference> {
+        let mut all: Vec<Reference> =
+            self.operators.iter().filter_map(|op| op.kind.about().reference()).cloned().collect();
+        all.sort();
+        all.dedup_by_key(|reference| reference.to_string());
+        all
+    }
+
+    /// Whether an operator reads or writes the registry.
+    pub fn uses_registry(&self) -> bool {
+        self.operators.iter().any(|op| op.kind.uses_registry())
+    }
+}
+
+impl OperatorKind {
+    pub fn uses_registry(&self) -> bool {
+        self.about().reference().is_some() || self.publishes_models()
+    }
+}

@@ -1,0 +1,49 @@
+//! Operators that learn or use the registry, and assignments of versions.
+
+use super::enumeration::{enumeration, known};
+use super::fault::{columns, list, narrow, nested, required};
+use super::message::message;
+use crate::model::{Assignment, Pinned, Reference, Served};
+use crate::plan::{Algorithm, Bins, Change, Detector, Guard, Learn, Learner, Publish, PublishAction, Score};
+
+mod wire {
+    pub use crate::wire::generated::checkpoint::{Assignment, Pinned, Served};
+    pub use crate::wire::generated::plan::*;
+}
+
+enumeration!(Algorithm: Linear, Logistic, Softmax, NaiveBayes, KMeans, BoostedTrees);
+enumeration!(Detector: Adwin, PageHinkley);
+enumeration!(PublishAction: Promote, Rollout, Register);
+
+message!(Reference { model, alias, version, optional });
+message!(Score { reference: required, model: required, metadata, args: columns, split_keys: columns, slow_ms });
+message!(Bins { reference: required, features, args: columns });
+message!(Guard { reference: required, guards, changelog });
+message!(Learn {
+    model: required,
+    learner: required,
+    args: columns,
+    label: optional(narrow),
+    keys: columns,
+    ttl_ms,
+    publish: optional(nested),
+});
+message!(Learner {
+    algorithm: known,
+    scales,
+    classes,
+    rate,
+    intercept_rate,
+    l2,
+    clip,
+    positive_weight,
+    window_rows,
+    budget,
+    only_better,
+});
+message!(Publish { interval_ms, on_loss, on_drift, min_rows, action: known, rollout });
+message!(Change { detector: known, value: narrow, keys: columns, ttl_ms, delta, threshold });
+
+message!(Assignment { generation, models: list });
+message!(Served { reference, champion: optional(nested), candidate: optional(nested), share, rollout });
+message!(Pinned { number, sha256 });

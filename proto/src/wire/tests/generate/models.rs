@@ -1,0 +1,86 @@
+//! Random operators that use or learn models, and assignments of versions.
+
+use super::Generator;
+use crate::model::{Assignment, Pinned, Reference, Served};
+use crate::plan::*;
+
+impl Generator {
+    pub(super) fn model(&mut self) -> Model {
+        Model {
+            name: self.text(),
+            provider: self.text(),
+            path: self.text(),
+            digest: self.text(),
+            inputs: self.schema(),
+            outputs: self.schema(),
+            bindings: self.list(3, Generator::text),
+            batch_rows: self.bits() as u32,
+        }
+    }
+
+    fn reference(&mut self) -> Reference {
+        Reference { model: self.text(), alias: self.text(), version: self.bits() as u32, optional: self.flag() }
+    }
+
+    pub fn assignment(&mut self) -> Assignment {
+        let pinned = |g: &mut Generator| Pinned { number: g.bits() as u32, sha256: g.text() };
+        let served = |g: &mut Generator| Served {
+            reference: g.text(),
+            champion: g.option(pinned),
+            candidate: g.option(pinned),
+            share: g.bits() as u32,
+            rollout: g.bits() as u32,
+        };
+        Assignment { generation: self.bits() as u32 | 1, models: self.list(3, served) }
+    }
+
+    pub(super) fn model_operator(&mut self) -> OperatorKind {
+        let (args, keys) = (self.list(3, Generator::index), self.list(3, Generator::index));
+        let (reference, texts, ttl_ms) =
+            (self.reference(), self.list(3, Generator::text), self.option(Generator::number));
+        match self.below(5) {
+            0 => {
+                let (model, slow_ms) = (self.model(), self.number());
+                OperatorKind::Score(Score { reference, model, metadata: texts, args, split_keys: keys, slow_ms })
+            }
+            1 => OperatorKind::Bins(Bins { reference, features: texts, args }),
+            2 => OperatorKind::Guard(Guard { reference, guards: texts, changelog: self.flag() }),
+            3 => {
+                let (detector, value, delta, threshold) = (self.any(), self.index(), self.float(), self.float());
+                OperatorKind::Change(Change { detector, value, keys, ttl_ms, delta, threshold })
+            }
+            _ => {
+                let (model, learner, label) = (self.model(), self.learner(texts), self.option(Generator::index));
+                let publish = self.option(Generator::publish);
+                OperatorKind::Learn(Learn { model, learner, args, label, keys, ttl_ms, publish })
+            }
+        }
+    }
+
+    fn learner(&mut self, classes: Vec<String>) -> Learner {
+        Learner {
+            algorithm: self.any(),
+            scales: self.flag(),
+            classes,
+            rate: self.float(),
+            intercept_rate: self.float(),
+            l2: self.float(),
+            clip: self.float(),
+            positive_weight: self.float(),
+            window_rows: self.number(),
+            budget: self.float(),
+            only_better: self.flag(),
+        }
+    }
+
+    fn publish(&mut self) -> Publish {
+        Publish {
+            interval_ms: self.number(),
+            on_loss: self.flag(),
+            on_drift: self.flag(),
+            min_rows: self.number(),
+            action: self.any(),
+            rollout: self.list(3, |g| (g.text(), g.text())).into_iter().collect(),
+        }
+    }
+}

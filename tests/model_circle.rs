@@ -1,0 +1,230 @@
+//! The circle of a model: rows come from sites, it learns above, its versions go down, and labels that come days later judge
+//! them.
+
+use ef_tests::cluster::{Cluster, Options, Who};
+use ef_tests::ctl::Ctl;
+use ef_tests::fleet::Fleet;
+use ef_tests::rows::directory;
+use ef_tests::seed::seed;
+use ef_tests::table::objects;
+use ef_tests::wait::{self, PATIENCE};
+use ef_tests::{onnx, web};
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
+use rand::{Rng, SeedableRng};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const DAY_MS: i64 = 86_400_000;
+const MACHINES: usize = 40;
+
+/// So many milliseconds after the start of 1980, as milliseconds since 1970.
+fn timestamp(ms: i64) -> i64 {
+    3652 * DAY_MS + ms
+}
+
+/// A prediction is judged by the failures of its machine within seven days. `at`: options of the tables that are read.
+fn judged(at: &str, model: &str, below: &Path) -> String {
+    let table = |name: &str, columns: &str| {
+        format!(
+            "CREATE TABLE {name} (machine STRING, {columns} ms BIGINT, ts AS TO_TIMESTAMP_LTZ(ms, 3), WATERMARK FOR ts AS ts - INTERVAL '9' DAY) WITH ({at}
+               'connector' = 'filesystem', 'path' = '{}', 'format' = 'json', 'source.monitor-interval' = '50 ms');",
+            below.join(name).display()
+        )
+    };
+    table("readings", "heat DOUBLE,")
+        + &table("failures", "")
+        + &format!(
+            "SET 'execution.checkpointing.interval' = '200 ms';
+             CREATE MODEL failure INPUT (heat DOUBLE) OUTPUT (alerted BOOLEAN, version BIGINT METADATA) WITH ({model});
+             CREATE TABLE guards (version BIGINT, judged BIGINT, false_alerts BIGINT, wrong BIGINT)
+               WITH ('connector' = 'model-guard', 'model' = 'failure');
+             CREATE VIEW scored AS
+               SELECT * FROM ML_PREDICT(TABLE readings, MODEL failure, DESCRIPTOR(heat), MAP['split-key', 'machine']);
+             CREATE VIEW judged AS SELECT s.heat, s.version, s.alerted, f.machine IS NOT NULL AS failed FROM scored s
+               LEFT JOIN failures f ON f.machine = s.machine AND f.ts BETWEEN s.ts AND s.ts + INTERVAL '7' DAY;
+             INSERT INTO guards SELECT version, 1, IF(alerted AND NOT failed, 1, 0), IF(alerted <> failed, 1, 0)
+               FROM judged WHERE version IS NOT NULL;"
+        )
+}
+
+/// Machines that report every eight days. A hot one mostly fails within a week; now and then a cold one does.
+struct Plant {
+    name: String,
+    directory: PathBuf,
+    chance: SmallRng,
+    round: i64,
+    /// Whether each reading so far was hot, and whether its machine failed in time.
+    truth: Vec<(bool, bool)>,
+}
+
+impl Plant {
+    fn new(name: &str, directory: &Path, seed: u64) -> Plant {
+        ["readings", "failures"]
+            .iter()
+            .for_each(|table| std::fs::create_dir_all(directory.join(table)).expect("writable"));
+        Plant {
+            name: name.into(),
+            directory: directory.into(),
+            chance: SmallRng::seed_from_u64(seed),
+            round: 0,
+            truth: vec![],
+        }
+    }
+
+    fn feed(&mut self) {
+        let at = self.round * 8 * DAY_MS;
+        // This machine has no readings, and moves the time of the failures.
+        let (mut readings, mut failures) = (vec![], vec![json!({"machine": self.name, "ms": timestamp(at)})]);
+        for machine in (0..MACHINES).map(|number| format!("{}-{number}", self.name)) {
+            let is_hot = self.chance.random_bool(0.2);
+            let heat = self.chance.random_range(0.0..10.0) + if is_hot { 90.0 } else { 50.0 };
+            let fails = self.chance.random_bool(if is_hot { 0.9 } else { 0.02 });
+            // The last moment of the horizon, the first one after it, or any within it.
+            let after = [7 * DAY_MS, 7 * DAY_MS + 1, self.chance.random_range(0..7 * DAY_MS)]
+                [self.chance.random_range(0..9).min(2)];
+            readings.push(json!({"machine": machine, "heat": heat, "ms": timestamp(at)}));
+            failures.extend(fails.then(|| json!({"machine": machine, "ms": timestamp(at + after)})));
+            self.truth.push((is_hot, fails && after <= 7 * DAY_MS));
+        }
+        failures.shuffle(&mut self.chance);
+        self.write(readings, failures);
+    }
+
+    fn write(&mut self, readings: Vec<Value>, failures: Vec<Value>) {
+        for (table, rows) in [("failures", failures), ("readings", readings)] {
+            let (hidden, text) =
+                (self.directory.join("next"), rows.iter().map(|row| format!("{row}\n")).collect::<String>());
+            std::fs::write(&hidden, text).expect("writable");
+            std::fs::rename(hidden, self.directory.join(format!("{table}/{:05}.json", self.round))).expect("writable");
+        }
+        self.round += 1;
+    }
+}
+
+fn register(ctl: &Ctl, file: &[u8]) {
+    std::fs::write(ctl.directory().join("m.onnx"), file).expect("writable");
+    ctl.efctl(&["model", "register", "failure", "m.onnx"]).success();
+}
+
+/// The value of a model's figure for a version and a guard.
+fn figure(http: &str, name: &str, version: u32, guard: &str) -> Option<f64> {
+    let sample = format!("edgeflow_model_{name}{{model=\"failure\",version=\"{version}\",guard=\"{guard}\"}} ");
+    web::page(http, "/metrics").ok()?.body.lines().find_map(|line| line.strip_prefix(&sample)?.parse().ok())
+}
+
+#[test]
+fn late_labels_are_counted_as_by_hand_also_after_kills() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let (mut cluster, mut plant) =
+        (Cluster::start(work.path(), Options::patient(2)), Plant::new("a", work.path(), seed()));
+    register(&cluster, &onnx::logistic(&[1.0], -75.0));
+    let id = cluster.submit("judge", &judged("", "'provider' = 'registry'", work.path()), &["-p", "1"]);
+    for who in [Who::Worker(0), Who::Coordinator, Who::Worker(1), Who::Worker(0)] {
+        cluster.wait_state(&id, "RUNNING", PATIENCE);
+        for _ in 0..10 {
+            plant.feed();
+            wait::nap(Duration::from_millis(40));
+        }
+        cluster.kill(who);
+        cluster.restart(who);
+        cluster.await_ready(who);
+    }
+    // These rows close all horizons, and their own stay open.
+    let end = |machine| vec![json!({"machine": machine, "heat": 50, "ms": timestamp(1000 * DAY_MS)})];
+    plant.write(end("one"), end("another"));
+    let count = |is_it: fn(&&(bool, bool)) -> bool| plant.truth.iter().filter(is_it).count() as f64;
+    let (all, false_alerts, wrong) = (count(|_| true), count(|it| it.0 && !it.1), count(|it| it.0 != it.1));
+    let found = |name: &str, guard: &str| figure(&cluster.http().to_string(), name, 1, guard);
+    assert!(wait::until(PATIENCE, || found("judged_rows_total", "wrong") >= Some(all)), "{}", cluster.tails());
+    println!("{all} predictions, {false_alerts} false alerts, {wrong} wrong");
+    assert_eq!(found("judged_rows_total", "wrong"), Some(all));
+    assert_eq!(found("false_alerts_total", "false_alerts"), Some(false_alerts));
+    assert_eq!(found("accuracy", "wrong"), Some(1.0 - wrong / all));
+}
+
+struct Circle {
+    fleet: Fleet,
+    plants: Vec<Plant>,
+}
+
+impl Circle {
+    /// Feeds all sites until the description of the model at the cloud, or at a site, is as wanted.
+    #[track_caller]
+    fn until(&mut self, what: &str, site: Option<usize>, is_it: impl Fn(&Value) -> bool) -> Value {
+        let (ctl, mut last) = (site.map_or(&self.fleet.cloud.ctl, |site| &self.fleet.sites[site].place.ctl), None);
+        let found = wait::found(PATIENCE, || {
+            self.plants.iter_mut().for_each(Plant::feed);
+            wait::nap(Duration::from_millis(100));
+            last = ctl.try_json(&["model", "describe", "failure"]);
+            last.clone().filter(&is_it)
+        });
+        let found = found.unwrap_or_else(|| panic!("not {what}: {last:?}"));
+        println!("{what}: {}", found["change"]["message"]);
+        found
+    }
+
+    fn roll_out(&self, version: &str, more: &[&str]) {
+        self.fleet.cloud.ctl.efctl(&[&["model", "rollout", "failure", version], more].concat()).success();
+    }
+
+    fn versions_at(&self, site: usize) -> BTreeSet<u64> {
+        let rows = objects(&directory(&self.plants[site].directory.join("scores")));
+        rows.iter().filter_map(|row| row["version"].as_u64()).collect()
+    }
+}
+
+/// The sites whose jobs score with this champion and this candidate.
+fn sites_with(model: &Value, version: u64, candidate: u64) -> Vec<&str> {
+    let is_it = |used: &&Value| used["scores"] == true && used["version"] == version && used["candidate"] == candidate;
+    model["uses"].as_array().into_iter().flatten().filter(is_it).filter_map(|used| used["site"].as_str()).collect()
+}
+
+#[test]
+fn model_is_learned_above_three_sites_rolled_out_judged_and_taken_back() {
+    let fleet = Fleet::start(seed(), &["a", "b", "c"]);
+    let plants =
+        (0..).zip(&fleet.sites).map(|(at, site)| Plant::new(&site.name, site.place.ctl.directory(), seed() ^ at));
+    let mut circle = Circle { plants: plants.collect(), fleet };
+    let model =
+        "'provider' = 'learn', 'algorithm' = 'naive-bayes', 'publish.interval' = '0 s', 'publish.min-rows' = '400'";
+    let sql = judged("'tier' = 'gateway', 'site.key' = 'machine',", model, Path::new(""))
+        + "CREATE TABLE scores (version BIGINT) WITH ('connector' = 'filesystem', 'path' = 'scores', 'format' = 'json', 'tier' = 'gateway');
+           CREATE TABLE learned (right_ BOOLEAN) WITH ('connector' = 'blackhole');
+           INSERT INTO scores SELECT version FROM scored;
+           INSERT INTO learned SELECT alerted = failed
+             FROM ML_LEARN(TABLE (SELECT heat, failed FROM judged), MODEL failure, DESCRIPTOR(failed), DESCRIPTOR(heat));";
+    circle.fleet.cloud.ctl.submit("circle", &sql, &[]);
+    circle.until("learned above", None, |model| sites_with(model, 1, 0) == ["a", "b", "c"]);
+
+    // A version that always alerts is taken back by the labels of two sites, while the third is away.
+    circle.fleet.sites[2].link.cut();
+    register(&circle.fleet.cloud.ctl, &onnx::logistic(&[0.0], 9.0));
+    circle.roll_out("2", &["--steps", "50%,100%", "--every", "1h"]);
+    let model =
+        circle.until("taken back", None, |it| it["change"]["kind"] == "ROLLBACK" && sites_with(it, 1, 0).len() == 3);
+    assert!(model["change"]["message"].as_str().is_some_and(|text| text.contains("guard `false_alerts`")), "{model}");
+    assert!(figure(&circle.fleet.cloud.http(), "false_alerts_total", 2, "false_alerts") > Some(10.0));
+
+    // A good one passes in waves. The site that is away starts again with what it has, and follows when it is back.
+    circle.fleet.sites[2].place.restart();
+    register(&circle.fleet.cloud.ctl, &onnx::logistic(&[1.0], -75.0));
+    let quick = ["--steps", "shadow,50%", "--sites", "a", "--every", "1ms", "--min-rows", "60", "--guard", "errors"];
+    circle.roll_out("3", &quick);
+    circle.until("promoted", None, |model| sites_with(model, 3, 0) == ["a", "b"]);
+    circle.until("scoring alone", Some(2), |model| sites_with(model, 1, 0) == [""]);
+    assert_eq!((circle.versions_at(0), circle.versions_at(2)), ([1, 2, 3].into(), [1].into()));
+    circle.fleet.sites[2].link.heal();
+    circle.until("everywhere", None, |model| sites_with(model, 3, 0) == ["a", "b", "c"]);
+
+    // A site that loses its link during a rollout stops it by its own counts, and the cloud learns of that.
+    circle.roll_out("2", &["--steps", "50%", "--sites", "c", "--every", "1h"]);
+    let describe = || circle.fleet.cloud.ctl.json(&["model", "describe", "failure"]);
+    assert!(wait::until(PATIENCE, || sites_with(&describe(), 3, 2) == ["c"]), "{}", describe());
+    circle.fleet.sites[2].link.cut();
+    circle.until("withdrawn", Some(2), |it| it["change"]["kind"] == "ROLLBACK" && sites_with(it, 3, 0) == [""]);
+    circle.fleet.sites[2].link.heal();
+    circle.until("taken back again", None, |it| it["change"]["kind"] == "ROLLBACK" && sites_with(it, 3, 0).len() == 3);
+}

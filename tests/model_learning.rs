@@ -1,0 +1,141 @@
+//! `ML_LEARN` and the measures of models give the results of River and scikit-learn, and what is published is what was learned.
+//! `benches/models/reference.py` compares with these libraries row by row.
+
+use ef_tests::table::{Object, objects};
+use ef_tests::{Run, onnx, shared};
+use std::path::Path;
+
+const INPUTS: &str = "air DOUBLE, process DOUBLE, rpm DOUBLE, torque DOUBLE, wear DOUBLE, kind DOUBLE";
+const COLUMNS: &str = "DESCRIPTOR(air, process, rpm, torque, wear, kind)";
+
+fn ai4i() -> Option<String> {
+    Some(format!(
+        "CREATE TABLE raw (UDI INT, `Type` STRING, `Air temperature [K]` DOUBLE, `Process temperature [K]` DOUBLE,
+           `Rotational speed [rpm]` DOUBLE, `Torque [Nm]` DOUBLE, `Tool wear [min]` DOUBLE, `Machine failure` INT)
+         WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'csv', 'csv.header' = 'true');
+         CREATE VIEW machines (id, kind, air, process, rpm, torque, wear, failed) AS
+         SELECT UDI, POSITION(`Type` IN 'LMH') - 1, `Air temperature [K]`, `Process temperature [K]`, `Rotational speed [rpm]`,
+           `Torque [Nm]`, `Tool wear [min]`, `Machine failure` FROM raw;",
+        shared::folder()?.join("data/ai4i2020.csv").display()
+    ))
+}
+
+fn rows(work: &Path, sql: &str) -> Vec<Object> {
+    objects(&Run::sql(work, sql).args(&["-p", "1", "--registry", "registry"]).done().success().stdout)
+}
+
+/// The columns of the last row, which an aggregate has made of all rows.
+fn last<const N: usize>(work: &Path, sql: &str, columns: [&str; N]) -> [f64; N] {
+    let row = rows(work, sql).pop().expect("a row");
+    columns.map(|column| row[column].as_f64().unwrap_or_else(|| panic!("{column} of {row:?}")))
+}
+
+fn model(options: &str) -> String {
+    format!("CREATE MODEL m INPUT ({INPUTS}) OUTPUT (said INT, p DOUBLE) WITH ('provider' = 'learn', {options});")
+}
+
+#[test]
+fn online_learners_have_the_scores_of_river() {
+    let (Some(ai4i), work) = (ai4i(), tempfile::tempdir().expect("a temporary directory")) else { return };
+    for (algorithm, river) in
+        [("logistic-regression", [0.9666, 0.7922, 0.0824]), ("naive-bayes", [0.9553, 0.8514, 0.2411])]
+    {
+        let sql = format!(
+            "{ai4i} {} SELECT ML_ACCURACY(failed, said) AS accuracy, ML_ROC_AUC(failed, p) AS auc, ML_F1(failed, said) AS f1
+             FROM ML_LEARN(TABLE machines, MODEL m, DESCRIPTOR(failed), {COLUMNS});",
+            model(&format!("'algorithm' = '{algorithm}'"))
+        );
+        let found = last(work.path(), &sql, ["accuracy", "auc", "f1"]);
+        let within = [5e-5, 2e-3, 5e-5];
+        assert!(
+            (0..3).all(|at| (found[at] - river[at]).abs() <= within[at]),
+            "{algorithm}: {found:?}, River {river:?}"
+        );
+    }
+}
+
+#[test]
+fn trees_that_were_fitted_to_four_fifths_find_the_failures_of_the_rest() {
+    let (Some(ai4i), work) = (ai4i(), tempfile::tempdir().expect("a temporary directory")) else { return };
+    let text = format!("{ai4i} {}", model("'algorithm' = 'boosted-trees', 'publish.min-rows' = '8000'"));
+    let part = |is: &str| format!("TABLE (SELECT * FROM machines WHERE MOD(id, 5) {is} 0), MODEL m");
+    rows(work.path(), &format!("{text} SELECT COUNT(*) FROM ML_LEARN({}, DESCRIPTOR(failed), {COLUMNS});", part("<>")));
+    let sql = format!(
+        "{text} SELECT ML_ROC_AUC(failed, p) AS auc, ML_ACCURACY(failed, said) AS accuracy FROM ML_PREDICT({}, {COLUMNS});",
+        part("=")
+    );
+    let [auc, accuracy] = last(work.path(), &sql, ["auc", "accuracy"]);
+    assert!(auc >= 0.955, "{auc}");
+    let sql = format!(
+        "{text} SELECT `result`['Accuracy'] AS a FROM ML_EVALUATE({}, DESCRIPTOR(failed), {COLUMNS});",
+        part("=")
+    );
+    assert_eq!(last(work.path(), &sql, ["a"]), [accuracy]);
+}
+
+/// Rows `n` from 0 to 2999 with `x` from 0 to 99, one a second.
+const COUNTED: &str = "CREATE TABLE t (n BIGINT, x AS CAST(MOD(n * 37, 100) AS DOUBLE), ts AS TO_TIMESTAMP_LTZ(n, 0), WATERMARK FOR ts AS ts)
+  WITH ('connector' = 'datagen', 'rows-per-second' = '1000000', 'fields.n.kind' = 'sequence', 'fields.n.start' = '0', 'fields.n.end' = '2999');";
+
+#[test]
+fn each_key_has_its_own_model_and_its_own_detector() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let sql = format!(
+        "{COUNTED} CREATE MODEL m INPUT (x DOUBLE) OUTPUT (said DOUBLE)
+           WITH ('provider' = 'learn', 'algorithm' = 'linear-regression', 'learning-rate' = '0.05', 'intercept-rate' = '0.05');
+         CREATE VIEW v AS SELECT *, MOD(n, 3) AS k, MOD(n, 3) * x AS y FROM t;
+         SELECT ML_MAE(y, said) AS mae FROM ML_LEARN(TABLE v PARTITION BY k, MODEL m, DESCRIPTOR(y), DESCRIPTOR(x)) WHERE n > 2700;"
+    );
+    let [mae] = last(work.path(), &sql, ["mae"]);
+    assert!(mae < 0.5, "{mae}");
+    for detector in ["adwin", "page-hinkley"] {
+        let sql = format!(
+            "{COUNTED} CREATE VIEW v AS SELECT n, MOD(n, 2) AS k, IF(MOD(n, 2) = 1 AND n > 2000, 5, 0) + x / 100 AS v FROM t;
+             SELECT n, k FROM ML_CHANGE(TABLE v PARTITION BY k, DESCRIPTOR(v), '{detector}') WHERE changed;"
+        );
+        let found = rows(work.path(), &sql);
+        assert!(
+            matches!(&found[..], [row] if row["k"] == 1 && row["n"].as_u64() < Some(2100)),
+            "{detector}: {found:?}"
+        );
+    }
+}
+
+#[test]
+fn registered_file_is_compared_with_its_profile_and_its_parent() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let efctl = |args: &str| {
+        Run::new(work.path(), &format!("model --registry registry {args}").split(' ').collect::<Vec<_>>()).done()
+    };
+    let lines: String = (0..100).map(|x| format!("{x},0;Öl\r\n")).collect();
+    std::fs::write(work.path().join("it's.csv"), format!("\u{feff}X;Fluid\r\n{lines}")).expect("writable");
+    for (name, bias) in [("one", 0.0), ("near", 0.01), ("far", 0.5)] {
+        std::fs::write(work.path().join(name), onnx::linear(&[2.0], bias)).expect("writable");
+    }
+    efctl("register m one --profile it's.csv --columns x").success();
+    assert_eq!(efctl("register m far --profile it's.csv --columns x --like 1").code, Some(1));
+    efctl("register m near --profile it's.csv --columns x --like champion").success();
+    assert_eq!(objects(&efctl("test m 1 it's.csv").success().stdout)[21]["y"], 42.0);
+    efctl("pull m 2").success();
+    assert_eq!(std::fs::read(work.path().join("m-2.onnx")).ok(), Some(onnx::linear(&[2.0], 0.01)));
+    assert_eq!(
+        [efctl("promote m 3").code, efctl("describe other").code, efctl("rollback m").code],
+        [3, 3, 1].map(Some)
+    );
+
+    let text = format!(
+        "{COUNTED} CREATE MODEL m INPUT (x DOUBLE) OUTPUT (y DOUBLE, v BIGINT METADATA FROM 'version') WITH ('provider' = 'registry');"
+    );
+    let sql = format!("{text} SELECT MAX(v) AS v, MAX(y) AS y FROM ML_PREDICT(TABLE t, MODEL `m$2`, DESCRIPTOR(x));");
+    assert_eq!(last(work.path(), &sql, ["v", "y"]), [2.0, f64::from(198.01f32)]);
+    let sql = format!(
+        "{text} CREATE VIEW moved AS SELECT ts, CASE WHEN n < 1000 THEN x WHEN n < 2000 THEN x / 2 WHEN x > 24 THEN x END AS x FROM t;
+         SELECT feature, psi, missing FROM ML_DRIFT(TABLE moved, MODEL m, DESCRIPTOR(x), INTERVAL '1000' SECOND(4));"
+    );
+    let found: Vec<_> =
+        rows(work.path(), &sql).iter().map(|row| (row["psi"].as_f64(), row["missing"].as_f64())).collect();
+    assert!(
+        found.len() == 3 && found[0] == (Some(0.0), Some(0.0)) && found[1].0 > Some(3.0) && found[2].1 == Some(0.25),
+        "{found:?}"
+    );
+}

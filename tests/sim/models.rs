@@ -1,0 +1,125 @@
+//! Models whose versions change while everything else goes on. The service of models is simulated by what it desires; a row has
+//! the version that scored it, which must be the one that the checkpoint before the row gives its key.
+
+use super::coordinator::ToCoordinator;
+use super::jobs::Row;
+use super::world::World;
+use ef_coordinator::leader::Request;
+use ef_coordinator::leader::rules::RequestId;
+use ef_coordinator::meta::{Assigned, Command};
+use ef_proto::ids::{Epoch, JobId};
+use ef_proto::keys::hash_u64;
+use ef_proto::model::{Assignment, Pinned, Served, bucket};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+const REFERENCE: &str = "m@champion";
+
+#[derive(Default)]
+pub struct Models {
+    desired: Option<Served>,
+    versions: u32,
+    /// By the job's number: the assignments, each with the checkpoint after which it holds.
+    history: BTreeMap<u64, Vec<(Epoch, Assignment)>>,
+}
+
+/// The generation that an agent has loaded last.
+pub type Offered = Rc<RefCell<Assignment>>;
+
+pub struct Score {
+    offered: Offered,
+    own: Assignment,
+}
+
+/// No worker can load every seventh version.
+pub fn refusal(assignment: &Assignment) -> Option<String> {
+    let mut all = assignment.models.iter().flat_map(|served| served.champion.iter().chain(&served.candidate));
+    all.find(|pinned| pinned.number % 7 == 0).map(|pinned| format!("version {} of `m` is damaged", pinned.number))
+}
+
+fn version(assignment: &Assignment, key: u32) -> u32 {
+    let Some(served) = assignment.models.first() else { return 0 };
+    let candidate = served.candidate.as_ref().filter(|_| bucket(served.rollout, hash_u64(key.into())) < served.share);
+    candidate.or(served.champion.as_ref()).map_or(0, |pinned| pinned.number)
+}
+
+impl Score {
+    pub fn new(offered: &Offered) -> Score {
+        Score { offered: offered.clone(), own: offered.borrow().clone() }
+    }
+
+    pub fn rows(&mut self, rows: &[Row], switches_at_once: bool) -> Vec<Row> {
+        if switches_at_once {
+            self.own = self.offered.borrow().clone();
+        }
+        rows.iter().map(|row| Row { version: version(&self.own, row.key), ..*row }).collect()
+    }
+
+    pub fn barrier(&mut self, generation: u32, world: &mut World) {
+        if generation != self.own.generation {
+            self.own = self.offered.borrow().clone();
+        }
+        if generation != self.own.generation && !world.options.bugs.switch_at_once {
+            world.fail(format!("a barrier has generation {generation}, and {} is loaded", self.own.generation));
+        }
+    }
+}
+
+impl World {
+    /// Now and then a version is promoted, rolled out further or taken back; the leader hears what is desired.
+    pub fn desire_models(&mut self) {
+        let next = |models: &mut Models| {
+            models.versions += 1;
+            Some(Pinned { number: models.versions, sha256: String::new() })
+        };
+        let first =
+            |models: &mut Models| Served { reference: REFERENCE.into(), champion: next(models), ..Served::default() };
+        let mut served = self.models.desired.take().unwrap_or_else(|| first(&mut self.models));
+        let is_stuck = refusal(&Assignment { generation: 0, models: vec![served.clone()] }).is_some();
+        match if self.calm_at_ms.is_none() { self.between(0, 9) } else { u64::from(!is_stuck) * 9 } {
+            0 => served = first(&mut self.models),
+            1 if served.candidate.is_none() => {
+                (served.candidate, served.rollout) = (next(&mut self.models), self.models.versions)
+            }
+            1 | 2 if served.candidate.is_some() => served.share = 10_000.min(served.share + 4_000),
+            3 => served = Served { candidate: None, share: 0, rollout: 0, ..served },
+            _ => {}
+        }
+        let live = self.coordinator.truth().jobs.values().filter(|job| !job.state.has_ended());
+        for job in live.map(|job| job.id.clone()).collect::<Vec<JobId>>() {
+            let request =
+                Box::new(Request::DesireModels { job, desired: [(REFERENCE.into(), Ok(served.clone()))].into() });
+            self.tell_coordinator(1, ToCoordinator::Ask { id: RequestId(0), request });
+        }
+        self.models.desired = Some(served);
+    }
+
+    /// Notes the assignment that an entry of the log makes the job's own.
+    pub fn note_models(&mut self, command: &Command) {
+        let (Command::Complete { job, .. } | Command::Assign { job, assigned: Assigned::Start(_), .. }) = command
+        else {
+            return;
+        };
+        let Some(meta) = self.coordinator.truth().jobs.get(job).filter(|job| !job.state.has_ended()) else { return };
+        let (epoch, current) = (meta.newest().map_or(Epoch(0), |record| record.epoch), meta.scoring.current.clone());
+        let stored = self.read_manifest(job, epoch).map(|manifest| manifest.models).unwrap_or_default();
+        if !stored.is_empty() && !current.is_empty() && stored.models != current.models {
+            self.fail(format!("{job} scores with {current} after checkpoint {epoch}, which has {stored}"));
+        }
+        let number = self.job_number(job);
+        let history = self.models.history.entry(number).or_default();
+        self.stats.switches += u64::from(history.last().is_some_and(|(_, last)| last.models != current.models));
+        history.push((epoch, current));
+    }
+
+    /// Checks the rows of a job that a sink has got before the barrier of `epoch`, and takes their versions away.
+    pub fn check_versions(&mut self, job: u64, epoch: Epoch, rows: &mut [Row]) {
+        let history = self.models.history.get(&job).into_iter().flatten();
+        let assignment = history.rev().find(|(after, _)| *after < epoch).map(|(_, it)| it.clone()).unwrap_or_default();
+        if let Some(row) = rows.iter().find(|row| row.version != 0 && row.version != version(&assignment, row.key)) {
+            self.fail(format!("a row before barrier {epoch} has another version, {}, than: {assignment}", row.version));
+        }
+        rows.iter_mut().for_each(|row| row.version = 0);
+    }
+}

@@ -1,0 +1,80 @@
+//! What a deployment does with the registry: it loads the generation that it starts with and those that the leader prepares, and
+//! builds the operators that follow them.
+
+use crate::error::{Code, Error, Result};
+use crate::metrics::Reporter;
+use crate::model::{Generation, Offered};
+use crate::operator::{Operator, bins::Bins, guard::Guard, learn::Learn, learn::Publisher, score::Score};
+use ef_proto::ids::{JobId, OperatorId, SubtaskId};
+use ef_proto::model::Assignment;
+use ef_proto::plan::{self, OperatorKind, Plan};
+use ef_proto::rpc::Deploy;
+use ef_proto::schema::Schema;
+use ef_registry::Registry;
+use ef_store::Options;
+use std::pin::Pin;
+use std::sync::Arc;
+
+#[derive(Clone)]
+pub(super) struct Models {
+    registry: Registry,
+    /// Those with a reference and with a subtask here.
+    operators: Arc<[(OperatorId, OperatorKind)]>,
+    offered: Offered,
+}
+
+/// Boxed, so that a build without the feature `learning` has none of it.
+type Loading<T> = Pin<Box<dyn Future<Output = Result<T>> + Send>>;
+
+impl Models {
+    /// Opens the registry and loads the versions to start with.
+    pub fn start(command: &Deploy, plan: &Plan, is_here: impl Fn(SubtaskId) -> bool) -> Loading<Models> {
+        let runs_here =
+            |op: &&plan::Operator| (0..op.parallelism).any(|index| is_here(SubtaskId { operator: op.id, index }));
+        let operators = plan.operators.iter().filter(|op| op.kind.about().reference().is_some()).filter(runs_here);
+        let operators = operators.map(|op| (op.id, op.kind.clone())).collect();
+        // A job's options are for the store of its checkpoints, which the registry need not be in.
+        let options = match command.registry.starts_with(&command.state) {
+            true => Options::parse(&plan.config),
+            false => Ok(Options::default()),
+        };
+        let (location, assignment) = (command.registry.clone(), command.models.clone());
+        Box::pin(async move {
+            let models =
+                Models { registry: Registry::open(&location, &options?)?, operators, offered: Offered::default() };
+            models.offer(models.load(assignment).await?);
+            Ok(models)
+        })
+    }
+
+    pub fn load(&self, assignment: Assignment) -> Loading<Generation> {
+        let Models { registry, operators, .. } = self.clone();
+        Box::pin(async move { Generation::load(&registry, &operators, &assignment).await })
+    }
+
+    pub fn offer(&self, generation: Generation) {
+        self.offered.offer(generation);
+    }
+
+    /// Creates the subtask of an operator that uses the registry. `switches_at_once`: a bug for the tests to find.
+    pub fn operator(
+        &self,
+        (plan, job): (&Plan, &JobId),
+        (op, index): (&plan::Operator, u32),
+        input: &Schema,
+        server: Reporter,
+        switches_at_once: bool,
+    ) -> Result<Box<dyn Operator>> {
+        let versions = || self.offered.versions(op.id);
+        Ok(match &op.kind {
+            OperatorKind::Score(spec) => Box::new(Score::new(spec, versions()?, index, &op.schema, switches_at_once)),
+            OperatorKind::Bins(spec) => Box::new(Bins::new(spec, versions()?, &op.schema)),
+            OperatorKind::Guard(spec) => Box::new(Guard::new(spec, versions()?, index)),
+            OperatorKind::Learn(spec @ plan::Learn { publish: Some(publish), .. }) => {
+                let publisher = Publisher::new(self.registry.clone(), publish, (&plan.name, job, op.id), server);
+                Box::new(Learn::new(spec, Some(publisher), (input, &op.schema), plan.max_parallelism)?)
+            }
+            _ => return Err(Error::new(Code::Internal, "the operator does not use the registry")),
+        })
+    }
+}

@@ -1,0 +1,171 @@
+//! Gradient-boosted trees, fitted to a window of rows by the library perpetual, which needs the cargo feature `boosting`.
+
+use super::labels;
+use crate::error::{Error, Result};
+use crate::model::{Runner, Tensor, TreeNode, Values, Writer};
+use ef_proto::plan::Learner;
+
+/// With `only_better` the newest rows are kept from the fit, to compare old and new trees: one in this many.
+const HELD_OUT: usize = 5;
+
+/// The file travels in a checkpoint's manifest. It takes about 32 bytes a node.
+const NODES_MAX: usize = 40_000;
+
+/// The newest rows, each its inputs and then its label. They are f32 as the graph's inputs are, so that thresholds survive.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Window {
+    #[prost(float, repeated, tag = "1")]
+    values: Vec<f32>,
+    /// Once the window is full: the position of the oldest value.
+    #[prost(uint64, tag = "2")]
+    oldest: u64,
+}
+
+impl Window {
+    pub fn push(&mut self, row: &[f64], label: f64, rows_max: u64) {
+        let values = row.iter().chain([&label]).map(|value| *value as f32);
+        let (length, most) = (row.len() + 1, rows_max as usize * (row.len() + 1));
+        if self.values.len() != most && self.oldest != 0 || self.values.len() > most {
+            // A new text of the job has another size.
+            let all = self.ordered();
+            *self = Window { values: all[all.len().saturating_sub(most)..].to_vec(), oldest: 0 };
+        }
+        if self.values.len() < most {
+            return self.values.extend(values);
+        }
+        self.values[self.oldest as usize..][..length].iter_mut().zip(values).for_each(|(old, new)| *old = new);
+        self.oldest = (self.oldest + length as u64) % most as u64;
+    }
+
+    /// The oldest row first.
+    pub fn ordered(&self) -> Vec<f32> {
+        let (newer, older) = self.values.split_at(self.oldest as usize);
+        [older, newer].concat()
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        4 * self.values.capacity()
+    }
+}
+
+/// The probabilities of both classes, or the one number, for each row of a matrix.
+pub fn predict(trees: &Runner, values: Vec<f32>, inputs: usize) -> Result<Vec<f64>> {
+    let outputs = trees.run(Tensor::new(vec![values.len() / inputs, inputs], Values::Float32(values)))?;
+    Ok(outputs.last().and_then(|scores| scores.values.float64()).unwrap_or_default().into_owned())
+}
+
+/// The ONNX file of new trees. None: the rows have one class only, or with `only_better` the `old` trees are as good.
+pub fn fit(learner: &Learner, rows: &[f32], inputs: usize, old: Option<&Runner>) -> Result<Option<Vec<u8>>> {
+    let old = old.filter(|_| learner.only_better);
+    let held_out = if old.is_some() { rows.len() / (inputs + 1) / HELD_OUT } else { 0 };
+    let (fitted, newest) = rows.split_at(rows.len() - held_out * (inputs + 1));
+    let targets: Vec<f64> = fitted.chunks_exact(inputs + 1).map(|row| f64::from(row[inputs])).collect();
+    if targets.iter().all(|target| Some(target) == targets.first()) {
+        return Ok(None);
+    }
+    let columns =
+        (0..inputs).flat_map(|input| fitted.iter().skip(input).step_by(inputs + 1).map(|value| f64::from(*value)));
+    let columns: Vec<f64> = columns.collect();
+    let grown = std::panic::catch_unwind(|| library::grow(learner, &columns, &targets));
+    let (mut trees, base) = grown.map_err(|_| Error::invalid("no trees can be fitted to these rows"))??;
+    let mut nodes = 0;
+    trees.retain(|tree| {
+        nodes += tree.len();
+        nodes <= NODES_MAX
+    });
+    if trees.is_empty() {
+        trees.push(vec![TreeNode::Leaf(0.0)]);
+    }
+    let mut writer = Writer::new(learner.algorithm.name(), inputs);
+    writer.trees(&trees, base);
+    let file = match learner.classes.is_empty() {
+        true => writer.value(),
+        false => writer.classes(&[0.0, 1.0], &[0.0, 0.0], &labels(learner), true),
+    };
+    let is_worse = match old.filter(|_| held_out > 0) {
+        Some(old) => mean_loss(&Runner::of_learner(&file, inputs)?, newest, inputs)? >= mean_loss(old, newest, inputs)?,
+        None => false,
+    };
+    Ok((!is_worse).then_some(file))
+}
+
+/// The log loss, or the squared error.
+fn mean_loss(trees: &Runner, rows: &[f32], inputs: usize) -> Result<f64> {
+    let rows = rows.chunks_exact(inputs + 1);
+    let scores = predict(trees, rows.clone().flat_map(|row| &row[..inputs]).copied().collect(), inputs)?;
+    let loss = |(scores, row): (&[f64], &[f32])| match scores {
+        [value] => (value - f64::from(row[inputs])).powi(2),
+        probabilities => -probabilities[row[inputs] as usize].max(1e-7).ln(),
+    };
+    let count = rows.len();
+    Ok(scores.chunks_exact(scores.len() / count).zip(rows).map(loss).sum::<f64>() / count as f64)
+}
+
+pub const IS_BUILT: bool = cfg!(feature = "boosting");
+
+pub fn not_built() -> Error {
+    Error::not_built("'algorithm' = 'boosted-trees': the library that fits trees (cargo feature `boosting`)")
+}
+
+#[cfg(not(feature = "boosting"))]
+mod library {
+    use super::*;
+
+    pub fn grow(_: &Learner, _: &[f64], _: &[f64]) -> Result<(Vec<Vec<TreeNode>>, f64)> {
+        Err(not_built())
+    }
+}
+
+#[cfg(feature = "boosting")]
+pub(super) mod library {
+    use super::*;
+    use crate::error::Context;
+    use perpetual::objective::Objective;
+    use perpetual::{Matrix, PerpetualBooster};
+
+    /// The library sizes its histograms by this many gigabytes; without it, by the machine's free memory.
+    const MEMORY_GB: f32 = 0.125;
+    const TREES_MAX: usize = 500;
+
+    /// `columns`: the values of one input after the other.
+    pub fn booster(learner: &Learner, columns: &[f64], targets: &[f64]) -> Result<PerpetualBooster> {
+        let mut booster = PerpetualBooster::default();
+        let config = &mut booster.cfg;
+        config.objective = if learner.classes.is_empty() { Objective::SquaredLoss } else { Objective::LogLoss };
+        (config.budget, config.num_threads) = (learner.budget as f32, Some(1));
+        (config.memory_limit, config.iteration_limit) = (Some(MEMORY_GB), Some(TREES_MAX));
+        let weights: Vec<f64> = targets.iter().map(|target| crate::learn::weight(learner, *target)).collect();
+        let weights = Some(&weights[..]).filter(|_| learner.positive_weight != 1.0);
+        let matrix = Matrix::new(columns, targets.len(), columns.len() / targets.len());
+        booster.fit(&matrix, targets, weights, None).invalid(|| "fitting trees".into())?;
+        Ok(booster)
+    }
+
+    /// The trees, and the score that they are added to.
+    pub fn grow(learner: &Learner, columns: &[f64], targets: &[f64]) -> Result<(Vec<Vec<TreeNode>>, f64)> {
+        let booster = booster(learner, columns, targets)?;
+        let from_the_root = |tree: &perpetual::tree::core::Tree| {
+            let (mut order, mut nodes) = (vec![0], Vec::new());
+            while let Some(node) = order.get(nodes.len()).map(|number| &tree.nodes[number]) {
+                if node.is_leaf {
+                    nodes.push(TreeNode::Leaf(node.weight_value));
+                    continue;
+                }
+                // An f32 is below a threshold exactly if it is below the next f32 from there on.
+                let near = node.split_value as f32;
+                let threshold = if f64::from(near) < node.split_value { near.next_up() } else { near };
+                let (feature, missing_is_yes) = (node.split_feature, node.missing_node == node.left_child);
+                nodes.push(TreeNode::Branch {
+                    feature,
+                    threshold,
+                    yes: order.len(),
+                    no: order.len() + 1,
+                    missing_is_yes,
+                });
+                order.extend([node.left_child, node.right_child]);
+            }
+            nodes
+        };
+        Ok((booster.trees.iter().map(from_the_root).collect(), booster.base_score))
+    }
+}

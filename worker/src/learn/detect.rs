@@ -1,0 +1,119 @@
+//! Detectors of a change in the mean of a stream of numbers. Both start again after a change, and have River's defaults.
+
+/// ADWIN looks for a change after each this many values.
+const CLOCK: u64 = 32;
+/// Buckets of one size.
+const BUCKETS_MAX: usize = 5;
+/// The least number of values on each side of a cut.
+const SIDE_MIN: f64 = 5.0;
+
+/// Page-Hinkley finds no change in fewer values, and its sums fade by this factor.
+const VALUES_MIN: f64 = 30.0;
+const FADING: f64 = 0.9999;
+
+/// ADWIN (Bifet and Gavaldà): the window since the last change, as buckets whose sizes are powers of two. A change is a cut
+/// between two buckets whose sides differ in their means by more than chance allows.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Adwin {
+    #[prost(uint64, tag = "1")]
+    values: u64,
+    #[prost(double, tag = "2")]
+    sum: f64,
+    /// The sum of the squared differences from the mean.
+    #[prost(double, tag = "3")]
+    squares: f64,
+    /// The sums of the buckets, the oldest first.
+    #[prost(double, repeated, tag = "4")]
+    buckets: Vec<f64>,
+    /// How many buckets have 1, 2, 4, … values.
+    #[prost(uint32, repeated, tag = "5")]
+    sizes: Vec<u32>,
+}
+
+impl Adwin {
+    pub const DELTA: f64 = 0.002;
+
+    /// True: the stream has changed.
+    pub fn update(&mut self, value: f64, delta: f64) -> bool {
+        let before = self.values as f64;
+        if self.values > 0 {
+            self.squares += before * (value - self.sum / before).powi(2) / (before + 1.0);
+        }
+        (self.values, self.sum) = (self.values + 1, self.sum + value);
+        self.buckets.push(value);
+        let mut end = self.buckets.len();
+        for size in 0.. {
+            if self.sizes.len() == size {
+                self.sizes.push(0);
+            }
+            self.sizes[size] += 1;
+            if self.sizes[size] as usize <= BUCKETS_MAX {
+                break;
+            }
+            // The two oldest buckets of this size become the newest one of the next size.
+            let oldest = end - (BUCKETS_MAX + 1);
+            self.buckets[oldest] += self.buckets.remove(oldest + 1);
+            self.sizes[size] -= 2;
+            end = oldest + 1;
+        }
+        let has_changed = self.values.is_multiple_of(CLOCK) && self.has_cut(delta);
+        if has_changed {
+            *self = Adwin::default();
+        }
+        has_changed
+    }
+
+    fn has_cut(&self, delta: f64) -> bool {
+        let values = self.values as f64;
+        let (variance, confidence) = (self.squares / values, (2.0 * values.ln() / delta).ln());
+        let sizes = self.sizes.iter().enumerate().rev();
+        let sizes = sizes.flat_map(|(size, count)| std::iter::repeat_n((1u64 << size) as f64, *count as usize));
+        let (mut old, mut old_sum) = (0.0, 0.0);
+        sizes.zip(&self.buckets).any(|(size, sum)| {
+            (old, old_sum) = (old + size, old_sum + sum);
+            let new = values - old;
+            let spread = 1.0 / (old - SIDE_MIN + 1.0) + 1.0 / (new - SIDE_MIN + 1.0);
+            let bound = (2.0 * spread * variance * confidence).sqrt() + 2.0 / 3.0 * confidence * spread;
+            old.min(new) >= SIDE_MIN && (old_sum / old - (self.sum - old_sum) / new).abs() > bound
+        })
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        8 * self.buckets.capacity() + 4 * self.sizes.capacity()
+    }
+}
+
+/// The Page-Hinkley test in both directions: sums of the differences from the running mean, against their extremes.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct PageHinkley {
+    #[prost(double, tag = "1")]
+    values: f64,
+    #[prost(double, tag = "2")]
+    mean: f64,
+    #[prost(double, tag = "3")]
+    rise: f64,
+    #[prost(double, tag = "4")]
+    rise_least: f64,
+    #[prost(double, tag = "5")]
+    fall: f64,
+    #[prost(double, tag = "6")]
+    fall_most: f64,
+}
+
+impl PageHinkley {
+    /// True: the stream has changed.
+    pub fn update(&mut self, value: f64, delta: f64, threshold: f64) -> bool {
+        self.values += 1.0;
+        self.mean += (value - self.mean) / self.values;
+        self.rise = FADING * self.rise + (value - self.mean) - delta;
+        self.fall = FADING * self.fall + (value - self.mean) + delta;
+        // The first sums are -delta and delta, so extremes that start at 0 are replaced by them.
+        (self.rise_least, self.fall_most) = (self.rise_least.min(self.rise), self.fall_most.max(self.fall));
+        let has_changed =
+            self.values >= VALUES_MIN && (self.rise - self.rise_least).max(self.fall_most - self.fall) > threshold;
+        if has_changed {
+            *self = PageHinkley::default();
+        }
+        has_changed
+    }
+}

@@ -1,0 +1,66 @@
+//! Sequential k-means (MacQueen). Each cluster has its number of rows and its centre, which is the mean of these rows until
+//! their number passes 1 / rate; from then on old rows fade.
+//!
+//! The first rows that differ become the centres. They may all be of one operating mode, so a row that is far from all centres
+//! takes the place of one of the two centres that are closest to each other.
+
+use super::{NEVER, dot, winner};
+use crate::model::{Values, Writer};
+
+/// A row starts a cluster if its squared distance from all centres is this many times that of the two closest ones.
+const FAR: f64 = 9.0;
+
+fn distance(left: &[f64], right: &[f64]) -> f64 {
+    left.iter().zip(right).map(|(left, right)| (left - right).powi(2)).sum()
+}
+
+/// The negative squared distance of the row from each centre.
+pub fn nearness(clusters: &[f64], row: &[f64], out: &mut [f64]) {
+    for (cluster, out) in clusters.chunks_exact(1 + row.len()).zip(out) {
+        *out = if cluster[0] > 0.0 { -distance(&cluster[1..], row) } else { NEVER };
+    }
+}
+
+pub fn learn(clusters: &mut [f64], row: &[f64], rate: f64, scores: &mut [f64]) {
+    nearness(clusters, row, scores);
+    let (length, nearest) = (1 + row.len(), winner(scores));
+    let empty = clusters.chunks_exact(length).position(|cluster| cluster[0] == 0.0);
+    let chosen = match empty {
+        Some(empty) if scores[nearest] < 0.0 => empty,
+        Some(_) => nearest,
+        None => make_room(clusters, length, -scores[nearest]).unwrap_or(nearest),
+    };
+    let cluster = &mut clusters[chosen * length..][..length];
+    cluster[0] += 1.0;
+    let step = rate.max(cluster[0].recip());
+    cluster[1..].iter_mut().zip(row).for_each(|(centre, value)| *centre += step * (value - *centre));
+}
+
+/// Merges the two closest clusters if a row at this squared distance is far, and returns the place that has become free.
+fn make_room(clusters: &mut [f64], length: usize, away: f64) -> Option<usize> {
+    let centre = |at: usize| &clusters[at * length + 1..][..length - 1];
+    let pairs = (1..clusters.len() / length).flat_map(|second| (0..second).map(move |first| (first, second)));
+    let apart = pairs.map(|(first, second)| (distance(centre(first), centre(second)), first, second));
+    let (_, first, second) = apart.min_by(|a, b| a.0.total_cmp(&b.0)).filter(|(apart, ..)| away > FAR * apart)?;
+    let (before, freed) = clusters.split_at_mut(second * length);
+    let (kept, freed) = (&mut before[first * length..][..length], &mut freed[..length]);
+    kept[0] += freed[0];
+    let step = freed[0] / kept[0];
+    kept[1..].iter_mut().zip(&freed[1..]).for_each(|(centre, other)| *centre += step * (other - *centre));
+    freed.fill(0.0);
+    Some(second)
+}
+
+/// The nearest centre `c` has the highest `2 c·x − c·c`. Both are measured from the first centre, or f32 would lose the
+/// difference between large numbers.
+pub fn write(mut writer: Writer, clusters: &[f64], inputs: usize, labels: &Values) -> Vec<u8> {
+    let origin = &clusters[1..=inputs];
+    writer.scale(origin.iter().copied(), vec![1.0; inputs]);
+    let (mut coefficients, mut intercepts) = (Vec::new(), Vec::new());
+    for cluster in clusters.chunks_exact(1 + inputs) {
+        let centre: Vec<f64> = cluster[1..].iter().zip(origin).map(|(centre, origin)| centre - origin).collect();
+        intercepts.push(if cluster[0] > 0.0 { -dot(&centre, &centre) } else { NEVER });
+        coefficients.extend(centre.iter().map(|centre| 2.0 * centre));
+    }
+    writer.classes(&coefficients, &intercepts, labels, false)
+}

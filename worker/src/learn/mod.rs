@@ -1,0 +1,176 @@
+//! Models that learn one row at a time, detectors of change, and the rules for when a learner makes a version. All of it is pure,
+//! but for the thread that fits trees.
+//!
+//! The parameters of an online model are one vector of f64: the rows learned, the scaler's means and variances, then those of
+//! the algorithm. The arithmetic is River's, row by row, so that results can be compared with its own.
+
+mod bayes;
+pub mod boost;
+pub mod detect;
+mod kmeans;
+mod sgd;
+#[cfg(test)]
+mod tests;
+pub mod watch;
+
+use crate::model::{Values, Writer};
+use ef_proto::plan::{Algorithm, Learner};
+
+/// An algorithm for a number of inputs. It has no state of a model: one serves all keys.
+pub struct Online {
+    learner: Learner,
+    inputs: usize,
+    /// The row after scaling.
+    scaled: Vec<f64>,
+    /// A score for each class.
+    scores: Vec<f64>,
+}
+
+/// The labels of a classifier's classes, as its graph has them.
+pub fn labels(learner: &Learner) -> Values {
+    learner.numbered_classes().map_or_else(|| Values::Text(learner.classes.clone()), Values::Int64)
+}
+
+/// The values that a model gives for a row: the probabilities of the classes, or one number.
+pub fn width(learner: &Learner) -> usize {
+    learner.classes.len().max(1)
+}
+
+/// The first of the highest.
+pub fn winner(scores: &[f64]) -> usize {
+    (1..scores.len()).fold(0, |best, class| if scores[class] > scores[best] { class } else { best })
+}
+
+/// The loss of a prediction, for a learner's own watch over its quality. `label`: the class's position, or the number.
+pub fn loss(learner: &Learner, scores: &[f64], label: f64) -> f64 {
+    match learner.algorithm {
+        // The distance to the nearest centre.
+        Algorithm::KMeans => (-scores[winner(scores)]).sqrt(),
+        _ if learner.classes.is_empty() => (scores[0] - label).abs(),
+        _ => 1.0 - scores[label as usize],
+    }
+}
+
+fn dot(left: &[f64], right: &[f64]) -> f64 {
+    left.iter().zip(right).map(|(left, right)| left * right).sum()
+}
+
+fn softmax(scores: &mut [f64]) {
+    let most = scores[winner(scores)];
+    scores.iter_mut().for_each(|score| *score = (*score - most).exp());
+    let sum: f64 = scores.iter().sum();
+    scores.iter_mut().for_each(|score| *score /= sum);
+}
+
+/// The weight of a row of this class.
+fn weight(learner: &Learner, label: f64) -> f64 {
+    if learner.classes.len() == 2 && label == 1.0 { learner.positive_weight } else { 1.0 }
+}
+
+/// Welford's update of means and variances by a row. `rows`: all rows so far, in units of this row's weight.
+fn add_moments(means: &mut [f64], variances: &mut [f64], row: &[f64], rows: f64) {
+    for ((mean, variance), value) in means.iter_mut().zip(variances).zip(row) {
+        let before = value - *mean;
+        *mean += before / rows;
+        *variance += (before * (value - *mean) - *variance) / rows;
+    }
+}
+
+/// The score of a class that has had no row, in a graph: its probability is 0.
+const NEVER: f64 = -1e30;
+
+impl Online {
+    pub fn new(learner: &Learner, inputs: usize) -> Online {
+        Online { learner: learner.clone(), inputs, scaled: vec![0.0; inputs], scores: vec![0.0; width(learner)] }
+    }
+
+    /// The number of parameters. A new model has them all 0.
+    pub fn parameters(&self) -> usize {
+        let (inputs, classes) = (self.inputs, self.scores.len());
+        let own = match self.learner.algorithm {
+            Algorithm::Linear | Algorithm::Logistic => 1 + inputs,
+            Algorithm::Softmax => classes * (2 + inputs),
+            Algorithm::NaiveBayes => classes * (1 + 2 * inputs),
+            Algorithm::KMeans => classes * (1 + inputs),
+            Algorithm::BoostedTrees => 0,
+        };
+        self.head() + own
+    }
+
+    /// The parameters before those of the algorithm.
+    fn head(&self) -> usize {
+        1 + if self.learner.scales { 2 * self.inputs } else { 0 }
+    }
+
+    /// An input that has not varied yet is 0.
+    fn scale(&mut self, parameters: &[f64], row: &[f64]) {
+        if !self.learner.scales {
+            return self.scaled.copy_from_slice(row);
+        }
+        let (means, variances) = parameters[1..].split_at(self.inputs);
+        for (((scaled, value), mean), variance) in self.scaled.iter_mut().zip(row).zip(means).zip(variances) {
+            *scaled = if *variance > 0.0 { (value - mean) / variance.sqrt() } else { 0.0 };
+        }
+    }
+
+    /// Writes [`width`] values; for k-means the negative squared distances. False: the model cannot say anything yet.
+    pub fn predict(&mut self, parameters: &[f64], row: &[f64], out: &mut [f64]) -> bool {
+        self.scale(parameters, row);
+        let (own, row) = (&parameters[self.head()..], &self.scaled);
+        match self.learner.algorithm {
+            Algorithm::Linear => out[0] = sgd::score(own, row),
+            Algorithm::Logistic => sgd::probabilities(own, row, out),
+            _ if parameters[0] == 0.0 => return false,
+            Algorithm::Softmax => sgd::class_probabilities(own, row, out),
+            Algorithm::NaiveBayes => bayes::probabilities(own, row, out),
+            Algorithm::KMeans => kmeans::nearness(own, row, out),
+            Algorithm::BoostedTrees => return false,
+        }
+        true
+    }
+
+    /// `label`: the class's position, or the number; k-means ignores it.
+    pub fn learn(&mut self, parameters: &mut [f64], row: &[f64], label: f64) {
+        parameters[0] += 1.0;
+        let (rows, head) = (parameters[0], self.head());
+        if self.learner.scales {
+            let (means, variances) = parameters[1..head].split_at_mut(self.inputs);
+            add_moments(means, variances, row, rows);
+        }
+        self.scale(parameters, row);
+        let (own, row, learner) = (&mut parameters[head..], &self.scaled, &self.learner);
+        match learner.algorithm {
+            Algorithm::Linear => sgd::learn_number(learner, own, row, label),
+            Algorithm::Logistic => sgd::learn_flag(learner, own, row, label),
+            Algorithm::Softmax => sgd::learn_class(learner, own, row, label, &mut self.scores),
+            Algorithm::NaiveBayes => bayes::learn(own, row, label as usize, weight(learner, label)),
+            Algorithm::KMeans => kmeans::learn(own, row, learner.rate, &mut self.scores),
+            Algorithm::BoostedTrees => {}
+        }
+    }
+
+    /// The model as an ONNX file, with its scaler inside.
+    pub fn write(&self, parameters: &[f64]) -> Vec<u8> {
+        let (inputs, labels) = (self.inputs, labels(&self.learner));
+        let mut writer = Writer::new(self.learner.algorithm.name(), inputs);
+        if self.learner.scales {
+            let (means, variances) = parameters[1..self.head()].split_at(inputs);
+            let scale = |variance: &f64| if *variance > 0.0 { variance.sqrt().recip() } else { 0.0 };
+            writer.scale(means.iter().copied(), variances.iter().map(scale));
+        }
+        let own = &parameters[self.head()..];
+        match self.learner.algorithm {
+            Algorithm::Linear => {
+                writer.linear(&own[1..], &own[..1]);
+                writer.value()
+            }
+            Algorithm::Logistic => {
+                writer.classes(&[&vec![0.0; inputs], &own[1..]].concat(), &[0.0, own[0]], &labels, true)
+            }
+            Algorithm::Softmax => sgd::write_classes(writer, own, inputs, &labels),
+            Algorithm::NaiveBayes => bayes::write(writer, own, inputs, &labels),
+            Algorithm::KMeans => kmeans::write(writer, own, inputs, &labels),
+            Algorithm::BoostedTrees => unreachable!("trees are written when they are fitted"),
+        }
+    }
+}

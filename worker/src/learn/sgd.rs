@@ -1,0 +1,64 @@
+//! Linear, logistic and softmax regression by stochastic gradient descent. A line is an intercept, then a weight for each input;
+//! softmax regression has the number of rows and a line for each class.
+
+use super::{NEVER, dot, softmax, weight};
+use crate::model::{Values, Writer};
+use ef_proto::plan::Learner;
+
+pub fn score(line: &[f64], row: &[f64]) -> f64 {
+    dot(&line[1..], row) + line[0]
+}
+
+/// One step against the gradient of the loss.
+fn descend(learner: &Learner, line: &mut [f64], row: &[f64], gradient: f64) {
+    let gradient = gradient.clamp(-learner.clip, learner.clip);
+    line[0] -= learner.intercept_rate * gradient;
+    for (weight, value) in line[1..].iter_mut().zip(row) {
+        *weight -= learner.rate * (gradient * value + learner.l2 * *weight);
+    }
+}
+
+/// The loss is the squared error.
+pub fn learn_number(learner: &Learner, line: &mut [f64], row: &[f64], label: f64) {
+    descend(learner, line, row, 2.0 * (score(line, row) - label));
+}
+
+fn logistic(score: f64) -> f64 {
+    1.0 / (1.0 + (-score).exp())
+}
+
+pub fn probabilities(line: &[f64], row: &[f64], out: &mut [f64]) {
+    out[1] = logistic(score(line, row));
+    out[0] = 1.0 - out[1];
+}
+
+/// The loss is the log loss.
+pub fn learn_flag(learner: &Learner, line: &mut [f64], row: &[f64], label: f64) {
+    descend(learner, line, row, (logistic(score(line, row)) - label) * weight(learner, label));
+}
+
+pub fn class_probabilities(classes: &[f64], row: &[f64], out: &mut [f64]) {
+    for (class, out) in classes.chunks_exact(2 + row.len()).zip(&mut *out) {
+        *out = if class[0] > 0.0 { score(&class[1..], row) } else { NEVER };
+    }
+    softmax(out);
+}
+
+/// The loss is the cross entropy. A class has no probability before its first row.
+pub fn learn_class(learner: &Learner, classes: &mut [f64], row: &[f64], label: f64, scores: &mut [f64]) {
+    class_probabilities(classes, row, scores);
+    for (at, (class, probability)) in classes.chunks_exact_mut(2 + row.len()).zip(scores).enumerate() {
+        let (was_seen, is_label) = (class[0] > 0.0, f64::from(at == label as usize));
+        class[0] += is_label;
+        if class[0] > 0.0 {
+            let probability = if was_seen { *probability } else { 0.0 };
+            descend(learner, &mut class[1..], row, (probability - is_label) * weight(learner, label));
+        }
+    }
+}
+
+pub fn write_classes(writer: Writer, classes: &[f64], inputs: usize, labels: &Values) -> Vec<u8> {
+    let classes = classes.chunks_exact(2 + inputs);
+    let intercepts: Vec<f64> = classes.clone().map(|class| if class[0] > 0.0 { class[1] } else { NEVER }).collect();
+    writer.classes(&classes.flat_map(|class| &class[2..]).copied().collect::<Vec<_>>(), &intercepts, labels, true)
+}

@@ -1,0 +1,115 @@
+//! Learners against their published graphs, and against plain recomputation.
+
+use super::*;
+use crate::model::{Runner, Tensor};
+use ef_proto::keys::hash_u64;
+
+fn chance(seed: usize) -> f64 {
+    (hash_u64(seed as u64 + 1) >> 11) as f64 / (1u64 << 53) as f64
+}
+
+/// Three inputs of very different scale, around a centre for each class.
+fn sample(at: usize, classes: usize) -> ([f64; 3], f64) {
+    let class = (chance(4 * at) * classes as f64).floor();
+    let near = |input: usize| class + 0.8 * chance(4 * at + input);
+    ([300.0 + near(1), 1500.0 - 200.0 * near(2), near(3) / 100.0].map(|value| f64::from(value as f32)), class)
+}
+
+fn learner(algorithm: Algorithm, classes: usize) -> Learner {
+    Learner {
+        algorithm,
+        scales: !matches!(algorithm, Algorithm::NaiveBayes | Algorithm::BoostedTrees),
+        classes: (0..classes).map(|class| class.to_string()).collect(),
+        rate: 0.01,
+        intercept_rate: 0.01,
+        l2: 0.0,
+        clip: 1e12,
+        positive_weight: 1.0,
+        window_rows: 1000,
+        budget: 0.5,
+        only_better: true,
+    }
+}
+
+fn learned(online: &mut Online, rows: impl Iterator<Item = ([f64; 3], f64)>) -> Vec<f64> {
+    let mut parameters = vec![0.0; online.parameters()];
+    rows.for_each(|(row, label)| online.learn(&mut parameters, &row, label));
+    parameters
+}
+
+#[test]
+fn published_graph_says_what_its_learner_says() {
+    use Algorithm::*;
+    for (algorithm, classes) in [(Linear, 0), (Logistic, 2), (Softmax, 3), (NaiveBayes, 3), (KMeans, 3)] {
+        let (learner, kinds) = (learner(algorithm, classes), classes.max(2));
+        let mut online = Online::new(&learner, 3);
+        let parameters = learned(&mut online, (0..3000).map(|at| sample(at, kinds)));
+        let graph = Runner::of_learner(&online.write(&parameters), 3).unwrap();
+        let (mut scores, mut pairs) = (vec![0.0; width(&learner)], std::collections::BTreeMap::new());
+        for (row, label) in (3000..3200).map(|at| sample(at, kinds)) {
+            assert!(online.predict(&parameters, &row, &mut scores));
+            let outputs = graph.run(Tensor::new(vec![1, 3], Values::Float32(row.map(|it| it as f32).into()))).unwrap();
+            let said = if classes == 0 { scores[0].round() as usize } else { winner(&scores) };
+            assert!(classes == 0 || outputs[0].values.int64().unwrap()[0] == said as i64, "{algorithm:?}");
+            let theirs = outputs.last().unwrap().values.float64().unwrap();
+            let is_near = theirs.iter().zip(&scores).all(|(theirs, ours)| (theirs - ours).abs() < 2e-4);
+            assert!(algorithm == KMeans || is_near, "{algorithm:?}: {theirs:?}, {scores:?}");
+            *pairs.entry((label as usize, said)).or_insert(0) += 1;
+        }
+        // Clusters have other numbers than the classes.
+        let right = |class| pairs.iter().filter(|((label, _), _)| *label == class).map(|(_, rows)| *rows).max();
+        assert!((0..kinds).filter_map(right).sum::<usize>() > 180, "{algorithm:?}: {pairs:?}");
+    }
+}
+
+#[test]
+fn naive_bayes_is_the_same_for_parts_in_any_order() {
+    let mut online = Online::new(&learner(Algorithm::NaiveBayes, 2), 3);
+    let part = |part: usize| (part * 500..(part + 1) * 500).map(|at| sample(at, 2));
+    let [one, other] = [[0, 1, 2, 3], [2, 0, 3, 1]].map(|order| learned(&mut online, order.into_iter().flat_map(part)));
+    assert!(one.iter().zip(&other).all(|(one, other)| (one - other).abs() <= 1e-9 * one.abs()), "{one:?}, {other:?}");
+}
+
+#[test]
+fn detectors_find_one_change_soon_after_it() {
+    let (mut adwin, mut page_hinkley) = (detect::Adwin::default(), detect::PageHinkley::default());
+    let value = |at: usize| if at < 1000 { (2.0 * chance(at)).floor() } else { 4.0 + (4.0 * chance(at)).floor() };
+    // ADWIN looks after each 32 values.
+    assert_eq!((0..2000).filter(|at| adwin.update(value(*at), detect::Adwin::DELTA)).collect::<Vec<_>>(), [1023]);
+    assert!(matches!((0..2000).find(|at| page_hinkley.update(value(*at), 0.005, 50.0)), Some(1000..1020)));
+}
+
+#[test]
+fn window_has_the_newest_rows_also_after_its_size_has_changed() {
+    let mut window = boost::Window::default();
+    for (row, most) in (0..30).zip([[4; 10], [7; 10], [3; 10]].concat()) {
+        window.push(&[f64::from(row)], 0.0, most);
+        let rows: Vec<f32> = window.ordered().into_iter().step_by(2).collect();
+        assert!(
+            rows.len() as u64 <= most && rows.iter().rev().zip(0..).all(|(found, age)| *found == (row - age) as f32)
+        );
+    }
+}
+
+#[cfg(feature = "boosting")]
+#[test]
+fn published_trees_say_what_the_library_says_of_every_row() {
+    for classes in [0, 2] {
+        let learner = learner(Algorithm::BoostedTrees, classes);
+        let noisy = |at: usize| (sample(at, 2).0, f64::from(chance(at + 99_999) < 0.1 + 0.7 * sample(at, 2).1));
+        let rows: Vec<([f64; 3], f64)> = (0..1500).map(noisy).collect();
+        let flat: Vec<f32> =
+            rows.iter().flat_map(|(row, label)| row.iter().chain([label])).map(|it| *it as f32).collect();
+        let trees = Runner::of_learner(&boost::fit(&learner, &flat, 3, None).unwrap().unwrap(), 3).unwrap();
+        let ours =
+            boost::predict(&trees, rows.iter().flat_map(|(row, _)| row.map(|it| it as f32)).collect(), 3).unwrap();
+        let columns: Vec<f64> = (0..3).flat_map(|input| rows.iter().map(move |(row, _)| row[input])).collect();
+        let booster =
+            boost::library::booster(&learner, &columns, &rows.iter().map(|row| row.1).collect::<Vec<_>>()).unwrap();
+        let theirs = booster.predict(&perpetual::Matrix::new(&columns, rows.len(), 3), false);
+        for (ours, score) in ours.chunks(width(&learner)).zip(theirs) {
+            let theirs = if classes == 0 { score } else { 1.0 / (1.0 + (-score).exp()) };
+            assert!((ours[ours.len() - 1] - theirs).abs() < 1e-5, "{ours:?}, {theirs}");
+        }
+    }
+}

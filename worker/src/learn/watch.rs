@@ -1,0 +1,134 @@
+//! When a learner makes a version: after an interval, after its own loss has changed, or after its inputs have drifted from the
+//! profile of its last version. After a change it first learns `min_rows` more rows, so that the version knows the new data.
+
+use super::detect::Adwin;
+use crate::expr::functions::metrics::psi;
+use ef_proto::keys::hash_u64;
+use ef_proto::plan::Publish;
+use ef_proto::wire::generated::control::FeatureProfile;
+use ef_registry::profile;
+
+/// A profile is made from a sample of this many rows since the last version.
+const SAMPLE_ROWS: u64 = 2048;
+
+/// Drift is measured over this many rows; fewer would show a PSI by chance.
+const DRIFT_ROWS: f64 = 1000.0;
+/// The usual limit of a PSI that needs action.
+const DRIFT_PSI: f64 = 0.25;
+const BINS_MAX: usize = 10;
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Watch {
+    /// Rows learned in all, and since the last version or the change after it.
+    #[prost(uint64, tag = "1")]
+    pub rows: u64,
+    #[prost(uint64, tag = "2")]
+    fresh: u64,
+    /// When the last version was made. 0: there is none.
+    #[prost(int64, tag = "3")]
+    made_ms: i64,
+    /// Of the predictions since the last version.
+    #[prost(double, tag = "4")]
+    loss_sum: f64,
+    #[prost(uint64, tag = "5")]
+    losses: u64,
+    #[prost(message, required, tag = "6")]
+    adwin: Adwin,
+    /// What has changed since the last version.
+    #[prost(string, tag = "7")]
+    change: String,
+    #[prost(double, repeated, tag = "8")]
+    sample: Vec<f64>,
+    /// Of the last version.
+    #[prost(message, repeated, tag = "9")]
+    profile: Vec<FeatureProfile>,
+    /// Rows in each bin of each input.
+    #[prost(double, repeated, tag = "10")]
+    binned: Vec<f64>,
+    #[prost(double, tag = "11")]
+    binned_rows: f64,
+}
+
+/// What is known of a version besides its file.
+pub struct Made {
+    pub profile: Vec<FeatureProfile>,
+    pub rows: u64,
+    pub loss: Option<f64>,
+}
+
+impl Watch {
+    /// A row was learned. `loss`: of the prediction before that.
+    pub fn learned(&mut self, publish: &Publish, row: &[f64], loss: Option<f64>) {
+        (self.rows, self.fresh) = (self.rows + 1, self.fresh + 1);
+        // Reservoir sampling, with a hash in the place of chance so that a replay takes the same rows.
+        if self.fresh <= SAMPLE_ROWS {
+            self.sample.extend_from_slice(row);
+        } else if let place @ ..SAMPLE_ROWS = hash_u64(self.rows) % self.fresh {
+            self.sample[place as usize * row.len()..][..row.len()].copy_from_slice(row);
+        }
+        if let Some(loss) = loss.filter(|loss| loss.is_finite()) {
+            (self.loss_sum, self.losses) = (self.loss_sum + loss, self.losses + 1);
+            if publish.on_loss && self.adwin.update(loss, Adwin::DELTA) {
+                self.note("its loss has changed".into());
+            }
+        }
+        if publish.on_drift && !self.profile.is_empty() && self.change.is_empty() {
+            self.measure_drift(row);
+        }
+    }
+
+    fn measure_drift(&mut self, row: &[f64]) {
+        self.binned.resize(row.len() * BINS_MAX, 0.0);
+        for ((bins, feature), value) in self.binned.chunks_exact_mut(BINS_MAX).zip(&self.profile).zip(row) {
+            bins[profile::bin(feature, *value)] += 1.0;
+        }
+        self.binned_rows += 1.0;
+        if self.binned_rows < DRIFT_ROWS {
+            return;
+        }
+        let mut inputs = self.binned.chunks_exact(BINS_MAX).zip(&self.profile);
+        if let Some((_, feature)) = inputs.find(|(bins, feature)| psi(bins, &feature.shares) > Some(DRIFT_PSI)) {
+            self.note(format!("`{}` has drifted", feature.name));
+        }
+        self.binned.clear();
+        self.binned_rows = 0.0;
+    }
+
+    fn note(&mut self, change: String) {
+        if self.change.is_empty() && self.made_ms != 0 {
+            // The rows of the next version, and of its profile, count from here.
+            (self.change, self.fresh) = (change, 0);
+            self.sample.clear();
+        }
+    }
+
+    /// The reason to make a version now, if there is one.
+    pub fn due(&self, publish: &Publish, now_ms: i64) -> Option<&str> {
+        let has_passed = publish.interval_ms > 0 && now_ms >= self.made_ms.saturating_add_unsigned(publish.interval_ms);
+        match self.change.as_str() {
+            _ if self.fresh < publish.min_rows => None,
+            _ if self.made_ms == 0 => Some("its first rows"),
+            "" => has_passed.then_some("its interval has passed"),
+            change => Some(change),
+        }
+    }
+
+    /// Whether the model has learned anything that no version has.
+    pub fn has_news(&self) -> bool {
+        self.fresh > 0 || !self.change.is_empty()
+    }
+
+    /// A version is made now. `names`: of the inputs.
+    pub fn make(&mut self, names: &[&str], now_ms: i64) -> Made {
+        let values = |input: usize| self.sample.iter().skip(input).step_by(names.len()).copied().collect();
+        let profile: Vec<_> = names.iter().enumerate().map(|(input, name)| profile::of(name, values(input))).collect();
+        let loss = (self.losses > 0).then(|| self.loss_sum / self.losses as f64);
+        let (rows, adwin) = (self.rows, std::mem::take(&mut self.adwin));
+        *self = Watch { rows, adwin, made_ms: now_ms.max(1), profile: profile.clone(), ..Watch::default() };
+        Made { profile, rows, loss }
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        8 * (self.sample.capacity() + self.binned.capacity()) + 200 * self.profile.len() + self.adwin.heap_bytes()
+    }
+}

@@ -1,0 +1,181 @@
+//! The versions that a deployment's operators score with. The agent loads a generation beside the stream, and offers it here;
+//! each operator takes it when a barrier names it.
+//!
+//! Only the offered generation is kept here. An operator holds its own versions, so the old ones go with the last operator that
+//! switches. One thread of low priority loads and frees models, so that neither holds up a task.
+
+use super::runner::Runner;
+use super::{shared, trial};
+use crate::connector::sync::lock;
+use crate::error::{Code, Error, Result};
+use ef_proto::ids::OperatorId;
+use ef_proto::model::{Assignment, Pinned, Served};
+use ef_proto::plan::{Model, OperatorKind};
+use ef_proto::wire::generated::control::FeatureProfile;
+use ef_registry::Registry;
+use std::collections::BTreeMap;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, LazyLock, Mutex};
+use tokio::sync::{Semaphore, oneshot};
+
+/// Work that may wait for the loader's thread: one load, and old versions to free.
+const QUEUE: usize = 64;
+
+/// The nice value of that thread and of its trials.
+const NICE: libc::c_int = 10;
+
+type Work = Box<dyn FnOnce() + Send>;
+
+static LOADER: LazyLock<SyncSender<Work>> = LazyLock::new(|| {
+    let (sender, works) = sync_channel::<Work>(QUEUE);
+    // Without the thread the channel is closed, which each load reports.
+    let _ = std::thread::Builder::new().name("models".into()).spawn(move || {
+        // SAFETY: on Linux this changes the calling thread only.
+        unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICE) };
+        works.into_iter().for_each(|work| work());
+    });
+    sender
+});
+
+/// One file is in memory at a time, whatever the number of deployments.
+static FETCHING: Semaphore = Semaphore::const_new(1);
+
+/// What one operator has of a generation.
+#[derive(Default)]
+pub struct Loaded {
+    pub served: Served,
+    /// Of an operator that scores.
+    pub champion: Option<Arc<Runner>>,
+    pub candidate: Option<Arc<Runner>>,
+    /// The champion's, for an operator that measures drift.
+    pub profile: Vec<FeatureProfile>,
+}
+
+impl Drop for Loaded {
+    fn drop(&mut self) {
+        let runners = [self.champion.take(), self.candidate.take()];
+        if runners.iter().any(Option::is_some) {
+            // With a full queue they are freed here.
+            let _ = LOADER.try_send(Box::new(move || drop(runners)));
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct Generation {
+    number: u32,
+    operators: BTreeMap<OperatorId, Arc<Loaded>>,
+}
+
+/// The generation that a deployment has loaded last.
+#[derive(Clone, Default)]
+pub struct Offered(Arc<Mutex<Generation>>);
+
+/// The versions of one operator's subtask.
+pub struct Versions {
+    operator: OperatorId,
+    offered: Offered,
+    generation: u32,
+    loaded: Arc<Loaded>,
+}
+
+impl Generation {
+    /// Fetches, checks and loads what these operators need of an assignment.
+    pub async fn load(
+        registry: &Registry,
+        operators: &[(OperatorId, OperatorKind)],
+        assignment: &Assignment,
+    ) -> Result<Generation> {
+        let mut generation = Generation { number: assignment.generation, operators: BTreeMap::new() };
+        for (id, kind) in operators {
+            let Some(reference) = kind.about().reference() else { continue };
+            let missing = || Error::new(Code::Internal, format!("the assignment lacks `{reference}`"));
+            let served = assignment.of(reference).ok_or_else(missing)?;
+            let mut loaded = Loaded::default();
+            loaded.served.clone_from(served);
+            match (kind, &served.champion) {
+                (OperatorKind::Score(score), Some(champion)) => {
+                    let load = |version| runner(registry, &reference.model, &score.model, version);
+                    loaded.champion = Some(load(champion).await?);
+                    if let Some(candidate) = &served.candidate {
+                        loaded.candidate = Some(load(candidate).await?);
+                    }
+                }
+                (OperatorKind::Bins(bins), Some(Pinned { number, .. })) => {
+                    loaded.profile = registry.version(&reference.model, *number).await?.profile;
+                    let (found, wanted, model) = (loaded.profile.len(), bins.features.len(), &reference.model);
+                    if found != 0 && found != wanted {
+                        let message =
+                            format!("version {number} of `{model}` has a profile of {found} inputs, not of {wanted}");
+                        return Err(Error::invalid(message));
+                    }
+                }
+                _ => {}
+            }
+            generation.operators.insert(*id, Arc::new(loaded));
+        }
+        Ok(generation)
+    }
+}
+
+async fn runner(registry: &Registry, name: &str, declared: &Model, version: &Pinned) -> Result<Arc<Runner>> {
+    let model = Model { digest: version.sha256.clone(), ..declared.clone() };
+    if let Some(runner) = shared::find(&model) {
+        return Ok(runner);
+    }
+    let load = async {
+        let turn = FETCHING.acquire().await.expect("it is never closed");
+        let file = registry.file(&version.sha256).await.map_err(|error| match error.code {
+            Code::NotFound => Error::new(error.code, format!("{error}; register the same file again, under any name")),
+            _ => error,
+        })?;
+        let (answer, answered) = oneshot::channel();
+        let work = move || {
+            let load = || trial::check(Some(&model), &file).and_then(|_| Runner::of_version(&model, &file));
+            // The deployment may have been cancelled meanwhile.
+            let _ = answer.send(shared::find_or(&model, load));
+            drop((file, turn));
+        };
+        let gone = || Error::new(Code::Unavailable, "the thread that loads models takes no work");
+        LOADER.try_send(Box::new(work)).map_err(|_| gone())?;
+        answered.await.map_err(|_| gone())?
+    };
+    load.await
+        .map_err(|error: Error| Error::new(error.code, format!("version {} of `{name}`: {error}", version.number)))
+}
+
+impl Offered {
+    pub fn offer(&self, generation: Generation) {
+        *lock(&self.0) = generation;
+    }
+
+    /// The versions with which an operator starts.
+    pub fn versions(&self, operator: OperatorId) -> Result<Versions> {
+        let mut versions = Versions { operator, offered: self.clone(), generation: 0, loaded: Arc::default() };
+        versions.switch_at_once()?;
+        Ok(versions)
+    }
+}
+
+impl Versions {
+    pub fn loaded(&self) -> &Arc<Loaded> {
+        &self.loaded
+    }
+
+    /// Takes the generation that a barrier names.
+    pub fn switch(&mut self, generation: u32) -> Result<()> {
+        if generation != self.generation {
+            let offered = lock(&self.offered.0);
+            let loaded = offered.operators.get(&self.operator).filter(|_| offered.number == generation);
+            let missing = || Error::new(Code::Internal, format!("generation {generation} of the models is not loaded"));
+            (self.generation, self.loaded) = (generation, loaded.ok_or_else(missing)?.clone());
+        }
+        Ok(())
+    }
+
+    /// Takes the generation that is offered, without a barrier.
+    pub fn switch_at_once(&mut self) -> Result<()> {
+        let generation = lock(&self.offered.0).number;
+        self.switch(generation)
+    }
+}

@@ -1,0 +1,114 @@
+//! The operators of the graphs that EdgeFlow's learners write, besides those of `rows`. With them a learned model runs in builds
+//! without tract.
+
+use super::onnx;
+use super::rows::{Columns, Parsed, RowOp};
+use super::tensor::{Kind, Tensor, Values};
+use std::sync::Arc;
+
+/// None: another operator, or one of these in a form that no learner writes.
+pub fn operator(node: &onnx::Node) -> Option<Parsed> {
+    let each = |name, function| Some(Ok(Arc::new(Each { name, function }) as Arc<dyn RowOp>));
+    match (node.op_type.as_str(), &node.input[..]) {
+        ("LinearClassifier" | "LinearRegressor", [_]) => Some(Linear::parse(node).map(|op| Arc::new(op) as _)),
+        ("Exp", [_]) => each("Exp", f32::exp),
+        ("Log", [_]) => each("Log", f32::ln),
+        ("Mul", [left, right]) if left == right => each("Mul", |value| value * value),
+        _ => None,
+    }
+}
+
+#[derive(Debug)]
+struct Each {
+    name: &'static str,
+    function: fn(f32) -> f32,
+}
+
+impl RowOp for Each {
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn outputs(&self) -> Vec<(Option<Kind>, Columns)> {
+        vec![(Some(Kind::Float32), Columns::AsInput)]
+    }
+
+    fn eval(&self, input: &Tensor) -> Result<Vec<Tensor>, String> {
+        let values = input.values.float32().ok_or("takes numbers, found text")?;
+        let values = values.iter().copied().map(self.function).collect();
+        Ok(vec![Tensor::new(input.shape.clone(), Values::Float32(values))])
+    }
+}
+
+#[derive(Debug)]
+struct Linear {
+    /// A row for each class or target.
+    coefficients: Vec<f32>,
+    intercepts: Vec<f32>,
+    /// None: a regressor.
+    labels: Option<Values>,
+    softmax: bool,
+}
+
+impl Linear {
+    fn parse(node: &onnx::Node) -> Result<Linear, String> {
+        let (coefficients, intercepts) = (node.floats("coefficients").to_vec(), node.floats("intercepts").to_vec());
+        let names = node.texts("classlabels_strings")?;
+        let labels = match node.op_type.as_str() {
+            "LinearRegressor" => None,
+            _ if names.is_empty() => Some(Values::Int64(node.ints("classlabels_ints").to_vec())),
+            _ => Some(Values::Text(names)),
+        };
+        if coefficients.is_empty()
+            || !coefficients.len().is_multiple_of(intercepts.len())
+            || labels.as_ref().is_some_and(|labels| labels.len() != intercepts.len())
+        {
+            return Err(format!("coefficients, intercepts and labels of node {} do not fit together", node.shown()));
+        }
+        let softmax = match node.text("post_transform").as_deref() {
+            None | Some("NONE") => false,
+            Some("SOFTMAX") => true,
+            Some(other) => return Err(format!("post_transform `{other}` is not supported; NONE and SOFTMAX are")),
+        };
+        Ok(Linear { coefficients, intercepts, labels, softmax })
+    }
+}
+
+impl RowOp for Linear {
+    fn name(&self) -> &'static str {
+        if self.labels.is_some() { "LinearClassifier" } else { "LinearRegressor" }
+    }
+
+    fn outputs(&self) -> Vec<(Option<Kind>, Columns)> {
+        let labels = self.labels.iter().map(|labels| (Some(labels.kind()), Columns::None));
+        labels.chain([(Some(Kind::Float32), Columns::Fixed(self.intercepts.len()))]).collect()
+    }
+
+    fn eval(&self, input: &Tensor) -> Result<Vec<Tensor>, String> {
+        let (outputs, columns) = (self.intercepts.len(), self.coefficients.len() / self.intercepts.len());
+        let &[rows, found] = &input.shape[..] else { return Err(format!("takes a matrix, found {:?}", input.shape)) };
+        if found != columns {
+            return Err(format!("reads {columns} features, the input has {found}"));
+        }
+        let values = input.values.float32().ok_or("takes numbers, found text")?;
+        let (mut scores, mut winners) = (Vec::with_capacity(rows * outputs), Vec::with_capacity(rows));
+        for row in values.chunks_exact(columns) {
+            let score = |(weights, intercept): (&[f32], &f32)| {
+                weights.iter().zip(row).map(|(weight, value)| weight * value).sum::<f32>() + intercept
+            };
+            let from = scores.len();
+            scores.extend(self.coefficients.chunks_exact(columns).zip(&self.intercepts).map(score));
+            let scores = &mut scores[from..];
+            let winner = (1..outputs).fold(0, |best, class| if scores[class] > scores[best] { class } else { best });
+            winners.push(winner);
+            if self.softmax {
+                let most = scores[winner];
+                scores.iter_mut().for_each(|score| *score = (*score - most).exp());
+                let sum: f32 = scores.iter().sum();
+                scores.iter_mut().for_each(|score| *score /= sum);
+            }
+        }
+        let labels = self.labels.iter().map(|labels| Tensor::new(vec![rows], labels.pick(&winners)));
+        Ok(labels.chain([Tensor::new(vec![rows, outputs], Values::Float32(scores))]).collect())
+    }
+}

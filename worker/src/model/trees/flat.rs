@@ -1,0 +1,77 @@
+//! Trees as steps without branches, for rows without NaN. A processor cannot predict the way of a row through a tree, so several
+//! rows take their steps side by side, and a leaf steps to itself.
+
+use super::{Mode, Node};
+
+/// Rows that walk side by side.
+const LANES: usize = 8;
+
+/// After this many steps the walk looks whether all its rows have reached their leaves.
+const STEPS: u32 = 4;
+
+#[derive(Debug, Clone, Copy)]
+struct Step {
+    feature: u32,
+    limit: f32,
+    /// The next step for a value up to the limit, and for a greater one.
+    next: [u32; 2],
+}
+
+#[derive(Debug)]
+pub struct Flat {
+    /// At the positions of the nodes.
+    steps: Vec<Step>,
+    /// By tree.
+    depths: Vec<u32>,
+}
+
+impl Flat {
+    /// None: a node is no comparison with a limit.
+    pub fn new(nodes: &[Node], roots: &[u32]) -> Option<Flat> {
+        let step = |(at, node): (u32, &Node)| {
+            let Node { feature, value, yes, no, mode, .. } = *node;
+            let (limit, next) = match mode {
+                Mode::Leaf => (0.0, [at, at]),
+                _ if value.is_nan() || value == f32::NEG_INFINITY => return None,
+                Mode::Leq => (value, [yes, no]),
+                Mode::Lt => (value.next_down(), [yes, no]),
+                Mode::Gt => (value, [no, yes]),
+                Mode::Gte => (value.next_down(), [no, yes]),
+                Mode::Eq | Mode::Neq => return None,
+            };
+            Some(Step { feature, limit, next })
+        };
+        let steps: Vec<Step> = (0..).zip(nodes).map(step).collect::<Option<_>>()?;
+        let depth = |root: &u32| {
+            let (mut open, mut deepest) = (vec![(*root, 0)], 0);
+            while let Some((at, depth)) = open.pop() {
+                deepest = deepest.max(depth);
+                open.extend(
+                    steps[at as usize].next.into_iter().filter(|next| *next != at).map(|next| (next, depth + 1)),
+                );
+            }
+            deepest
+        };
+        let depths = roots.iter().map(depth).collect();
+        Some(Flat { steps, depths })
+    }
+
+    /// Finds the leaves of the first rows, and returns their number. Fewer than [`LANES`] are left.
+    pub fn walk(&self, tree: usize, root: u32, rows: &[f32], columns: usize, leaves: &mut [u32]) -> usize {
+        let (groups, _) = leaves.as_chunks_mut::<LANES>();
+        for (leaves, rows) in groups.iter_mut().zip(rows.chunks_exact(LANES * columns)) {
+            let (mut at, mut left) = ([root; LANES], self.depths[tree]);
+            while left > 0 && at.iter().any(|at| self.steps[*at as usize].next[0] != *at) {
+                for _ in 0..left.min(STEPS) {
+                    for (lane, at) in at.iter_mut().enumerate() {
+                        let step = &self.steps[*at as usize];
+                        *at = step.next[usize::from(rows[lane * columns + step.feature as usize] > step.limit)];
+                    }
+                }
+                left = left.saturating_sub(STEPS);
+            }
+            *leaves = at;
+        }
+        groups.len() * LANES
+    }
+}

@@ -1,0 +1,78 @@
+//! ML_COUNTS: how often each number came. Its result is also its partial result.
+
+use super::Rows;
+use super::kinds::{Kind, needed};
+use super::lane::Lane;
+use super::numbers::State;
+use crate::error::{Error, Result};
+use crate::expr::functions::metrics::{Counts, read, write};
+use arrow_array::cast::AsArray;
+use arrow_array::{ArrayRef, BinaryArray};
+use std::sync::Arc;
+
+/// Memory of one number in the map.
+const ENTRY_BYTES: usize = 32;
+
+pub struct NumberCounts;
+
+#[derive(Clone, Default)]
+pub struct Counted(Counts);
+
+impl Counted {
+    fn add(&mut self, number: i64, times: i64) {
+        let count = self.0.entry(number).or_default();
+        *count += times;
+        if *count == 0 {
+            self.0.remove(&number);
+        }
+    }
+}
+
+impl State for Counted {
+    fn merge(&mut self, other: &Counted) -> Result<()> {
+        other.0.iter().for_each(|(number, times)| self.add(*number, *times));
+        Ok(())
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        write(&self.0).into_boxed_slice().put(out);
+    }
+
+    fn get(input: &mut &[u8]) -> Result<Counted> {
+        read(&<Box<[u8]>>::get(input)?).map(Counted).map_err(Error::corrupt)
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.0.len() * ENTRY_BYTES
+    }
+}
+
+impl Kind for NumberCounts {
+    type Cell = Counted;
+
+    fn update(&self, cells: &mut [Counted], arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<isize> {
+        let mut added = 0;
+        <i64 as Lane>::read(needed(arg)?, |row, number| {
+            if rows.counts(row) {
+                let cell = &mut cells[rows.groups[row] as usize];
+                let before = cell.heap_bytes() as isize;
+                cell.add(number, rows.signs.map_or(1, |signs| i64::from(signs[row])));
+                added += cell.heap_bytes() as isize - before;
+            }
+        })?;
+        Ok(added)
+    }
+
+    fn finish(&self, cells: &mut dyn Iterator<Item = &Counted>) -> Result<ArrayRef> {
+        Ok(Arc::new(cells.map(|cell| (!cell.0.is_empty()).then(|| write(&cell.0))).collect::<BinaryArray>()))
+    }
+
+    fn states(&self, cells: &mut dyn Iterator<Item = &Counted>) -> Result<Vec<ArrayRef>> {
+        Ok(vec![self.finish(cells)?])
+    }
+
+    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<Counted>> {
+        let states = states[0].as_binary_opt::<i32>().ok_or_else(|| Error::corrupt("counts are not bytes"))?;
+        states.iter().map(|bytes| read(bytes.unwrap_or_default()).map(Counted).map_err(Error::corrupt)).collect()
+    }
+}

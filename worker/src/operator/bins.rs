@@ -1,0 +1,57 @@
+//! The first step of `ML_DRIFT`: each row leaves once for each input of the model, with the bin of its value in the champion's
+//! profile. A window aggregate counts the bins.
+
+use super::{Operator, Scope};
+use crate::error::Result;
+use crate::model::Versions;
+use arrow_array::cast::AsArray;
+use arrow_array::types::Float64Type;
+use arrow_array::{ArrayRef, BinaryArray, Int64Array, RecordBatch, StringArray};
+use arrow_schema::SchemaRef;
+use ef_proto::plan;
+use ef_proto::schema::Schema;
+use ef_registry::profile::bin;
+use std::iter::repeat_n;
+use std::sync::Arc;
+
+pub struct Bins {
+    plan: plan::Bins,
+    versions: Versions,
+    schema: SchemaRef,
+}
+
+impl Bins {
+    pub fn new(plan: &plan::Bins, versions: Versions, output: &Schema) -> Bins {
+        Bins { plan: plan.clone(), versions, schema: output.to_arrow() }
+    }
+}
+
+impl Operator for Bins {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+        let (loaded, rows) = (self.versions.loaded(), batch.num_rows());
+        let version = loaded.served.champion.as_ref().map(|champion| i64::from(champion.number));
+        for (input, (name, arg)) in self.plan.features.iter().zip(&self.plan.args).enumerate() {
+            let profile = loaded.profile.get(input);
+            let shares =
+                profile.map(|profile| profile.shares.iter().flat_map(|share| share.to_le_bytes()).collect::<Vec<_>>());
+            let bin = |value: Option<f64>| match value.filter(|value| !value.is_nan()) {
+                Some(value) => profile.map_or(0, |profile| bin(profile, value) as i64),
+                None => plan::Bins::MISSING,
+            };
+            let added: [ArrayRef; 4] = [
+                Arc::new(StringArray::from_iter_values(repeat_n(name, rows))),
+                Arc::new(repeat_n(version, rows).collect::<Int64Array>()),
+                Arc::new(repeat_n(shares.as_deref(), rows).collect::<BinaryArray>()),
+                Arc::new(Int64Array::from_iter_values(
+                    batch.column(*arg).as_primitive::<Float64Type>().iter().map(bin),
+                )),
+            ];
+            scope.emit(&self.schema, [batch.columns(), &added].concat(), "the bins of a model's inputs")?;
+        }
+        Ok(())
+    }
+
+    fn on_generation(&mut self, generation: u32) -> Result<()> {
+        self.versions.switch(generation)
+    }
+}

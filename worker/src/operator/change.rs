@@ -1,0 +1,90 @@
+//! `ML_CHANGE`: a detector for each key, which gets the values in the order in which they arrive. A value that is NULL or not
+//! finite changes nothing, and its row has NULL. State: see [`Keyed`]; an entry is a [`Detecting`] in protobuf.
+
+use super::keyed::{Entry, Keyed};
+use super::state::AnyState;
+use super::{Operator, Scope, key_types};
+use crate::error::{Context, Result};
+use crate::keys::Selection;
+use crate::learn::detect::{Adwin, PageHinkley};
+use arrow_array::cast::AsArray;
+use arrow_array::types::Float64Type;
+use arrow_array::{ArrayRef, BooleanArray, RecordBatch};
+use arrow_schema::SchemaRef;
+use ef_proto::plan::{self, Detector};
+use ef_proto::schema::Schema;
+use prost::Message;
+use std::sync::Arc;
+
+#[derive(Clone, PartialEq, Message)]
+struct Detecting {
+    #[prost(message, optional, tag = "1")]
+    adwin: Option<Adwin>,
+    #[prost(message, optional, tag = "2")]
+    page_hinkley: Option<PageHinkley>,
+}
+
+impl Entry for Detecting {
+    const OWNER: &'static str = "an ML_CHANGE";
+
+    fn put(&self, out: &mut Vec<u8>) {
+        self.encode(out).expect("a vector grows");
+    }
+
+    fn get(bytes: &mut &[u8]) -> Result<Detecting> {
+        Detecting::decode(bytes).corrupt(|| "the state of a detector".into())
+    }
+
+    fn is_empty(&self) -> bool {
+        self.adwin.is_none() && self.page_hinkley.is_none()
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.adwin.as_ref().map_or(0, Adwin::heap_bytes)
+    }
+
+    fn due_ms(&self) -> Option<i64> {
+        None
+    }
+}
+
+pub struct Change {
+    plan: plan::Change,
+    detectors: Keyed<Detecting>,
+    schema: SchemaRef,
+}
+
+impl Change {
+    pub fn new(plan: &plan::Change, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<Change> {
+        let detectors = Keyed::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?;
+        Ok(Change { plan: plan.clone(), detectors, schema: output.to_arrow() })
+    }
+}
+
+impl Operator for Change {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+        let plan::Change { detector, value, delta, threshold, .. } = self.plan;
+        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
+        self.detectors.tick(scope.now_ms);
+        let slots = self.detectors.find(&keys, Selection::All(batch.num_rows()), scope.store)?;
+        let update = |(value, slot): (Option<f64>, u32)| {
+            let value = value.filter(|value| value.is_finite())?;
+            Some(self.detectors.change(slot, |of_key| match detector {
+                Detector::Adwin => of_key.adwin.get_or_insert_default().update(value, delta),
+                Detector::PageHinkley => of_key.page_hinkley.get_or_insert_default().update(value, delta, threshold),
+            }))
+        };
+        let changed: BooleanArray =
+            batch.column(value).as_primitive::<Float64Type>().iter().zip(slots).map(update).collect();
+        self.detectors.settle();
+        scope.emit(&self.schema, [batch.columns(), &[Arc::new(changed)]].concat(), "the changes of a stream")
+    }
+
+    fn keyed(&self) -> Option<&dyn AnyState> {
+        Some(&self.detectors)
+    }
+
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+        Some(&mut self.detectors)
+    }
+}

@@ -1,0 +1,61 @@
+//! Counts the rows of a table on `'connector' = 'model-guard'`. A row adds its counts to its version's; a row that is taken back
+//! subtracts them.
+
+use super::batches::take_retractions;
+use super::tallies::Tallies;
+use super::{Operator, Scope};
+use crate::error::Result;
+use crate::model::Versions;
+use crate::state::Store;
+use arrow_array::cast::AsArray;
+use arrow_array::types::Int64Type;
+use arrow_array::{Array, RecordBatch};
+use ef_proto::plan;
+use std::collections::BTreeMap;
+
+pub struct Guard {
+    plan: plan::Guard,
+    versions: Versions,
+    tallies: Tallies,
+}
+
+impl Guard {
+    pub fn new(plan: &plan::Guard, versions: Versions, subtask: u32) -> Guard {
+        Guard { plan: plan.clone(), versions, tallies: Tallies::new(&plan.reference.model, subtask) }
+    }
+}
+
+impl Operator for Guard {
+    fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, _: &mut Scope<'_>) -> Result<()> {
+        let retractions = take_retractions(&mut batch, self.plan.changelog)?;
+        let columns: Vec<_> = batch.columns().iter().map(|column| column.as_primitive::<Int64Type>()).collect();
+        let mut sums: BTreeMap<u32, Vec<i64>> = BTreeMap::new();
+        for (row, retracts) in retractions.into_iter().enumerate() {
+            // A sum of no rows is NULL, and so is the version of rows that came before the first one.
+            let number = |column: usize| if columns[column].is_valid(row) { columns[column].value(row) } else { 0 };
+            let sums = sums.entry(u32::try_from(number(0)).unwrap_or(0)).or_insert_with(|| vec![0; columns.len() - 1]);
+            for (column, sum) in (1..).zip(sums) {
+                *sum = if retracts { sum.saturating_sub(number(column)) } else { sum.saturating_add(number(column)) };
+            }
+        }
+        let rollout = self.versions.loaded().served.rollout;
+        for (version, sums) in sums {
+            for (guard, bad) in self.plan.guards.iter().zip(&sums[1..]) {
+                self.tallies.count(version, guard, rollout, (sums[0], *bad));
+            }
+        }
+        Ok(())
+    }
+
+    fn on_generation(&mut self, generation: u32) -> Result<()> {
+        self.versions.switch(generation)
+    }
+
+    fn snapshot(&mut self, _: &mut dyn Store) -> Result<Vec<u8>> {
+        Ok(self.tallies.blob())
+    }
+
+    fn restore(&mut self, _: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
+        self.tallies.restore(blobs)
+    }
+}

@@ -1,0 +1,235 @@
+//! `ML_LEARN`: for each row the model of its key predicts, and then learns. A row with a NULL input has NULL outputs; a row
+//! without a label is only predicted.
+//!
+//! State: see [`Keyed`]; an entry is a [`Learned`] in protobuf. The blob is that of the [`Publisher`]. Versions are made before a
+//! barrier, so that each is the model of a checkpoint.
+
+mod publisher;
+mod rows;
+mod trees;
+
+pub use publisher::Publisher;
+
+use super::keyed::{Entry, Keyed};
+use super::state::AnyState;
+use super::{Operator, Scope, key_types};
+use crate::error::{Context, Error, Result};
+use crate::frame::END_OF_TIME;
+use crate::keys::Selection;
+use crate::learn::boost::Window;
+use crate::learn::watch::Watch;
+use crate::learn::{Online, loss, width};
+use crate::metrics::OperatorMetrics;
+use crate::state::Store;
+use arrow_array::{ArrayRef, RecordBatch};
+use arrow_schema::SchemaRef;
+use ef_proto::counters::Counter;
+use ef_proto::plan::{self, Algorithm};
+use ef_proto::schema::Schema;
+use prost::Message;
+use rows::{Label, Rows};
+use trees::Trees;
+
+/// The model of one key.
+#[derive(Clone, PartialEq, Message)]
+struct Learned {
+    /// Of an online algorithm.
+    #[prost(double, repeated, tag = "1")]
+    parameters: Vec<f64>,
+    /// Of a model that is published.
+    #[prost(message, optional, boxed, tag = "2")]
+    watch: Option<Box<Watch>>,
+    /// Of boosted trees: the rows, and the ONNX file of the trees that predict.
+    #[prost(message, optional, boxed, tag = "3")]
+    window: Option<Box<Window>>,
+    #[prost(bytes = "vec", tag = "4")]
+    trees: Vec<u8>,
+}
+
+impl Entry for Learned {
+    const OWNER: &'static str = "an ML_LEARN";
+
+    fn put(&self, out: &mut Vec<u8>) {
+        self.encode(out).expect("a vector grows");
+    }
+
+    fn get(bytes: &mut &[u8]) -> Result<Learned> {
+        Learned::decode(bytes).corrupt(|| "the state of a model".into())
+    }
+
+    fn is_empty(&self) -> bool {
+        self.parameters.is_empty()
+    }
+
+    fn heap_bytes(&self) -> usize {
+        let (watch, window) = (self.watch.as_deref(), self.window.as_deref());
+        8 * self.parameters.len()
+            + watch.map_or(0, Watch::heap_bytes)
+            + window.map_or(0, Window::heap_bytes)
+            + self.trees.len()
+    }
+
+    fn due_ms(&self) -> Option<i64> {
+        None
+    }
+}
+
+pub struct Learn {
+    plan: plan::Learn,
+    online: Online,
+    trees: Option<Trees>,
+    models: Keyed<Learned>,
+    publisher: Option<Publisher>,
+    schema: SchemaRef,
+    unlearned: u64,
+}
+
+impl Learn {
+    pub fn new(
+        plan: &plan::Learn,
+        publisher: Option<Publisher>,
+        (input, output): (&Schema, &Schema),
+        max_parallelism: u16,
+    ) -> Result<Learn> {
+        let inputs = plan.args.len();
+        let has_trees = plan.learner.algorithm == Algorithm::BoostedTrees;
+        Ok(Learn {
+            plan: plan.clone(),
+            online: Online::new(&plan.learner, inputs),
+            trees: has_trees.then(|| Trees::new(&plan.learner, inputs)).transpose()?,
+            models: Keyed::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
+            publisher,
+            schema: output.to_arrow(),
+            unlearned: 0,
+        })
+    }
+
+    /// Predicts and learns rows that all have the key of this slot.
+    fn learn(&mut self, slot: u32, rows: &mut Rows, range: std::ops::Range<usize>) -> Result<()> {
+        let Learn { plan: plan::Learn { learner, publish, .. }, online, trees, models, unlearned, .. } = self;
+        models.change(slot, |model| {
+            model.parameters.resize(online.parameters(), 0.0);
+            if let Some(trees) = trees {
+                trees.predict(&model.trees, rows)?;
+            }
+            for at in range {
+                let Some((row, label, scores, is_scored)) = rows.get(at) else { continue };
+                if trees.is_none() {
+                    *is_scored = online.predict(&model.parameters, row, scores);
+                }
+                let label = match label {
+                    Label::Known(label) => label,
+                    Label::Missing => continue,
+                    Label::Unusable => {
+                        *unlearned += 1;
+                        continue;
+                    }
+                };
+                match trees {
+                    Some(_) => model.window.get_or_insert_default().push(row, label, learner.window_rows),
+                    None => online.learn(&mut model.parameters, row, label),
+                }
+                if let Some(publish) = publish {
+                    let loss = is_scored.then(|| loss(learner, scores, label));
+                    model.watch.get_or_insert_default().learned(publish, row, loss);
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Makes a version if one is due. `is_last`: the input has ended, so all that was learned is due.
+    fn make_version(&mut self, is_last: bool, scope: &mut Scope<'_>) -> Result<()> {
+        let Learn { plan, online, trees, models, publisher: Some(publisher), .. } = self else { return Ok(()) };
+        let Some(publish) = plan.publish.as_ref().filter(|_| is_last || publisher.has_room()) else { return Ok(()) };
+        models.tick(scope.now_ms);
+        let slot = models.find(&[], Selection::All(1), scope.store)?[0];
+        let is_due =
+            |watch: &Watch| if is_last { watch.has_news() } else { watch.due(publish, scope.now_ms).is_some() };
+        let is_due = models.entry(slot).watch.as_deref().is_some_and(is_due);
+        let fitted = trees.as_mut().map(|trees| trees.fit(models.entry(slot), is_due, is_last)).transpose()?;
+        if fitted.as_ref().map_or(is_due, Option::is_some) {
+            models.change(slot, |model| {
+                let watch = model.watch.get_or_insert_default();
+                let why = watch.due(publish, scope.now_ms).unwrap_or("its input has ended").to_string();
+                let names: Vec<&str> = plan.model.inputs.fields.iter().map(|field| field.name.as_str()).collect();
+                let made = watch.make(&names, scope.now_ms);
+                let file = match fitted.flatten() {
+                    Some(Some(file)) => {
+                        model.trees.clone_from(&file);
+                        file
+                    }
+                    Some(None) => return Ok(()),
+                    None if model.parameters.iter().all(|value| (*value as f32).is_finite()) => online.write(&model.parameters),
+                    None => {
+                        return Err(Error::invalid(
+                            "the model's parameters have grown beyond all bounds; lower 'learning-rate' or 'clip', or set 'scale' = \
+                             'standard'",
+                        ));
+                    }
+                };
+                publisher.add(plan, file, made, &why, scope.now_ms);
+                Ok(())
+            })?;
+        }
+        models.settle();
+        Ok(())
+    }
+}
+
+impl Operator for Learn {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+        let mut rows = Rows::new(&self.plan, &batch, width(&self.plan.learner))?;
+        self.unlearned += rows.not_finite;
+        self.models.tick(scope.now_ms);
+        if self.plan.keys.is_empty() {
+            let slot = self.models.find(&[], Selection::All(1), scope.store)?[0];
+            self.learn(slot, &mut rows, 0..batch.num_rows())?;
+        } else {
+            let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
+            for (at, slot) in
+                self.models.find(&keys, Selection::All(batch.num_rows()), scope.store)?.into_iter().enumerate()
+            {
+                self.learn(slot, &mut rows, at..at + 1)?;
+            }
+        }
+        self.models.settle();
+        scope.emit(&self.schema, [batch.columns(), &rows.outputs(&self.plan)?].concat(), "appending a model's outputs")
+    }
+
+    fn on_watermark(&mut self, watermark: i64, scope: &mut Scope<'_>) -> Result<()> {
+        if watermark == END_OF_TIME { self.make_version(true, scope) } else { Ok(()) }
+    }
+
+    fn before_barrier(&mut self, scope: &mut Scope<'_>) -> Result<()> {
+        self.make_version(false, scope)
+    }
+
+    fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
+        self.models.write(store)?;
+        Ok(Publisher::NOTHING.to_vec())
+    }
+
+    fn restore(&mut self, store: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
+        if let Some(publisher) = &mut self.publisher {
+            publisher.restore(blobs)?;
+        }
+        self.models.restore(store, blobs.is_empty())
+    }
+
+    fn keyed(&self) -> Option<&dyn AnyState> {
+        Some(&self.models)
+    }
+
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyState> {
+        Some(&mut self.models)
+    }
+
+    fn publisher(&mut self) -> Option<&mut dyn super::Publishes> {
+        self.publisher.as_mut().map(|publisher| publisher as _)
+    }
+
+    fn count(&self, metrics: &OperatorMetrics) {
+        metrics.set(Counter::UnlearnedRows, self.unlearned);
+    }
+}

@@ -1,0 +1,177 @@
+//! Publishes a learner's versions as a sink publishes rows: a version is staged in the blob at a barrier, and goes to the
+//! registry when that checkpoint is complete. So no version comes from rows that a crash takes back. After a crash the restored
+//! blob is published again, and the registry recognises its own version.
+
+use crate::connector::Published;
+use crate::error::{Code, Context, Error, Result};
+use crate::learn::watch::Made;
+use crate::metrics::Reporter;
+use crate::operator::Publishes;
+use ef_proto::ids::{Epoch, JobId, OperatorId};
+use ef_proto::plan::{self, Publish};
+use ef_proto::rpc::ObstacleKind;
+use ef_proto::wire::generated::control::ModelVersion;
+use ef_registry::{Registry, sha256};
+use futures::FutureExt;
+use prost::Message;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+
+/// While this many versions wait for their checkpoints or for the registry, the learner makes no other.
+const STAGED_MAX: usize = 1;
+
+/// The pause before a registry that is away is asked again.
+const AGAIN: Duration = Duration::from_secs(2);
+
+#[derive(Clone, PartialEq, Message)]
+struct Staged {
+    #[prost(uint64, tag = "1")]
+    epoch: u64,
+    #[prost(message, required, tag = "2")]
+    version: ModelVersion,
+    #[prost(bytes = "bytes", tag = "3")]
+    file: bytes::Bytes,
+}
+
+/// The blob, after its first byte.
+#[derive(Clone, PartialEq, Message)]
+struct Blob {
+    /// The oldest first.
+    #[prost(message, repeated, tag = "1")]
+    staged: Vec<Staged>,
+}
+
+pub struct Publisher {
+    registry: Registry,
+    publish: Publish,
+    /// The job's name, and job and operator by their ids.
+    by: (String, String),
+    runtime: Handle,
+    server: std::sync::Arc<Reporter>,
+    /// Made since the last barrier.
+    made: Option<Staged>,
+    waiting: Blob,
+    /// Versions up to this epoch are to be published.
+    complete: Epoch,
+    /// The task that publishes the oldest version.
+    storing: Option<JoinHandle<Result<()>>>,
+}
+
+impl Publisher {
+    /// The blob of a learner without staged versions: the number of its form.
+    pub const NOTHING: [u8; 1] = [1];
+
+    /// To be called within the worker's runtime. `server` hears of a registry that is away.
+    pub fn new(
+        registry: Registry,
+        publish: &Publish,
+        (name, job, operator): (&str, &JobId, OperatorId),
+        server: Reporter,
+    ) -> Publisher {
+        Publisher {
+            registry,
+            publish: publish.clone(),
+            by: (format!("job {name}"), format!("{job}/{operator}")),
+            runtime: Handle::current(),
+            server: server.into(),
+            made: None,
+            waiting: Blob::default(),
+            complete: Epoch(0),
+            storing: None,
+        }
+    }
+
+    pub fn has_room(&self) -> bool {
+        self.waiting.staged.len() < STAGED_MAX
+    }
+
+    /// A version for the next barrier, in the place of one that was made since the last.
+    pub fn add(&mut self, plan: &plan::Learn, file: Vec<u8>, made: Made, why: &str, now_ms: i64) {
+        let metrics = [("rows", Some(made.rows as f64)), ("loss", made.loss)];
+        let (inputs, outputs) = (plan.args.len(), plan.learner.graph_outputs().join("`, `"));
+        let version = ModelVersion {
+            model: plan.model.path.clone(),
+            sha256: sha256(&file),
+            bytes: file.len() as u64,
+            at_ms: now_ms.max(0) as u64,
+            by: self.by.0.clone(),
+            source: format!("{}: {why}", plan.learner.algorithm.name()),
+            signature: format!("`input` f32 [N, {inputs}] → `{outputs}`"),
+            profile: made.profile,
+            metrics: metrics.into_iter().filter_map(|(name, value)| Some((name.to_string(), value?))).collect(),
+            ..ModelVersion::default()
+        };
+        self.made = Some(Staged { epoch: 0, version, file: file.into() });
+    }
+
+    /// The restored checkpoint is complete, so its versions are published at once.
+    pub fn restore(&mut self, blobs: &[Vec<u8>]) -> Result<()> {
+        for blob in blobs {
+            let message = blob.strip_prefix(&Publisher::NOTHING);
+            let message = message.ok_or_else(|| Error::corrupt("the versions of an ML_LEARN have an unknown form"))?;
+            let staged = Blob::decode(message).corrupt(|| "the versions of an ML_LEARN".into())?.staged;
+            self.waiting.staged.extend(staged.into_iter().map(|staged| Staged { epoch: 0, ..staged }));
+        }
+        self.store_next();
+        Ok(())
+    }
+
+    fn store_next(&mut self) {
+        let next = self.waiting.staged.first().filter(|next| next.epoch <= self.complete.0 && self.storing.is_none());
+        let Some(Staged { version, file, .. }) = next.cloned() else { return };
+        let (registry, publish, server) = (self.registry.clone(), self.publish.clone(), self.server.clone());
+        self.storing = Some(self.runtime.spawn(async move {
+            loop {
+                #[expect(clippy::disallowed_methods, reason = "a rollout that the version starts is timed from now")]
+                let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+                match registry.publish(version.clone(), file.clone(), &publish, now.as_millis() as u64).await {
+                    Err(error) if error.code == Code::Unavailable => {
+                        server.meets(ObstacleKind::Server, format!("the registry takes no version: {error}"));
+                        tokio::time::sleep(AGAIN).await;
+                    }
+                    stored => {
+                        server.clear();
+                        return stored
+                            .map(|number| tracing::info!("version {number} of `{}` is published", version.model));
+                    }
+                }
+            }
+        }));
+    }
+}
+
+impl Publishes for Publisher {
+    fn stage(&mut self, epoch: Epoch) -> Vec<u8> {
+        if let Some(mut made) = self.made.take() {
+            (made.epoch, made.version.checkpoint) = (epoch.0, format!("{}/{epoch}", self.by.1));
+            self.waiting.staged.push(made);
+        }
+        [&Publisher::NOTHING[..], &self.waiting.encode_to_vec()].concat()
+    }
+
+    fn commit(&mut self, epoch: Epoch) {
+        self.complete = self.complete.max(epoch);
+        self.store_next();
+    }
+
+    fn published(&mut self) -> Result<Published> {
+        if let Some(ended) = self.storing.as_mut().and_then(|storing| storing.now_or_never()) {
+            self.storing = None;
+            ended.internal(|| "publishing a version".into())??;
+            self.waiting.staged.remove(0);
+            self.store_next();
+        }
+        Ok(self
+            .waiting
+            .staged
+            .first()
+            .map_or(Published::All, |next| Published::UpTo(Epoch(next.epoch.saturating_sub(1)))))
+    }
+}
+
+impl Drop for Publisher {
+    fn drop(&mut self) {
+        self.storing.iter().for_each(JoinHandle::abort);
+    }
+}

@@ -1,0 +1,97 @@
+//! A batch as a learner takes it, row by row, and the learner's predictions as columns.
+
+use crate::error::Result;
+use crate::learn::{labels, winner};
+use crate::model::{Tensor, Values, bound_columns, complete, numbers};
+use arrow_array::cast::AsArray;
+use arrow_array::{Array, ArrayRef, RecordBatch};
+use arrow_buffer::NullBuffer;
+use ef_proto::plan::{self, Learner};
+
+#[derive(Clone, Copy)]
+pub enum Label {
+    /// The position of the class, or the number.
+    Known(f64),
+    Missing,
+    /// None of the classes, or a number that is not finite.
+    Unusable,
+}
+
+pub struct Rows {
+    pub inputs: usize,
+    /// One row after the other.
+    pub values: Vec<f64>,
+    /// Whether all inputs of the row are finite numbers.
+    pub is_whole: Vec<bool>,
+    /// Rows with an input that is NaN or infinite, or too large for the f32 of a published model.
+    pub not_finite: u64,
+    labels: Vec<Label>,
+    width: usize,
+    /// `width` values for each row.
+    pub scores: Vec<f64>,
+    pub is_scored: Vec<bool>,
+}
+
+fn is_finite(value: f64) -> bool {
+    (value as f32).is_finite()
+}
+
+impl Rows {
+    pub fn new(plan: &plan::Learn, batch: &RecordBatch, width: usize) -> Result<Rows> {
+        let (inputs, rows) = (plan.args.len(), batch.num_rows());
+        let args: Vec<ArrayRef> = plan.args.iter().map(|arg| batch.column(*arg).clone()).collect();
+        let mut values = vec![0.0; rows * inputs];
+        for (input, arg) in args.iter().enumerate() {
+            values.iter_mut().skip(input).step_by(inputs).zip(numbers(arg)?).for_each(|(to, value)| *to = value);
+        }
+        let (valid, mut not_finite) = (complete(&args), 0);
+        let is_whole = |(at, row): (usize, &[f64])| {
+            let has_values = valid.as_ref().is_none_or(|valid| valid.is_valid(at));
+            let is_whole = has_values && row.iter().all(|value| is_finite(*value));
+            not_finite += u64::from(has_values && !is_whole);
+            is_whole
+        };
+        let is_whole = values.chunks_exact(inputs).enumerate().map(is_whole).collect();
+        let labels = match plan.label {
+            Some(label) => read_labels(&plan.learner, batch.column(label))?,
+            None => vec![Label::Known(0.0); rows],
+        };
+        let (scores, is_scored) = (vec![0.0; rows * width], vec![false; rows]);
+        Ok(Rows { inputs, values, is_whole, not_finite, labels, width, scores, is_scored })
+    }
+
+    /// Inputs and label of a row, and the place of its prediction. None: an input is missing.
+    #[inline]
+    pub fn get(&mut self, at: usize) -> Option<(&[f64], Label, &mut [f64], &mut bool)> {
+        let (row, scores) =
+            (&self.values[at * self.inputs..][..self.inputs], &mut self.scores[at * self.width..][..self.width]);
+        self.is_whole[at].then_some((row, self.labels[at], scores, &mut self.is_scored[at]))
+    }
+
+    /// The declared outputs, bound as those of the published graph are.
+    pub fn outputs(self, plan: &plan::Learn) -> Result<Vec<ArrayRef>> {
+        let (rows, mut tensors) = (self.is_scored.len(), Vec::new());
+        if !plan.learner.classes.is_empty() {
+            let winners: Vec<usize> = self.scores.chunks_exact(self.width).map(winner).collect();
+            tensors.push(Tensor::new(vec![rows], labels(&plan.learner).pick(&winners)));
+        }
+        tensors.push(Tensor::new(vec![rows, self.width], Values::Float64(self.scores)));
+        let valid = Some(NullBuffer::from(self.is_scored)).filter(|valid| valid.null_count() > 0);
+        bound_columns(&plan.model, plan.learner.graph_outputs(), &tensors, valid)
+    }
+}
+
+fn read_labels(learner: &Learner, column: &ArrayRef) -> Result<Vec<Label>> {
+    let known = |position: Option<usize>| position.map_or(Label::Unusable, |position| Label::Known(position as f64));
+    if let Some(texts) = column.as_string_opt::<i32>() {
+        let label = |text: &str| known(learner.classes.iter().position(|class| class == text));
+        return Ok(texts.iter().map(|text| text.map_or(Label::Missing, label)).collect());
+    }
+    let classes = learner.numbered_classes().unwrap_or_default();
+    let label = |(at, value): (usize, f64)| match learner.classes.is_empty() {
+        _ if column.is_null(at) => Label::Missing,
+        true if is_finite(value) => Label::Known(value),
+        _ => known(classes.iter().position(|class| *class as f64 == value)),
+    };
+    Ok(numbers(column)?.into_iter().enumerate().map(label).collect())
+}

@@ -1,0 +1,69 @@
+//! Boosted trees in `ML_LEARN`. A thread fits them to the window as it was at one barrier, and they predict from a later barrier
+//! on. A fit that a crash interrupts is still due after the restart.
+
+use super::Learned;
+use super::rows::Rows;
+use crate::error::{Code, Context, Error, Result};
+use crate::learn::boost;
+use crate::model::Runner;
+use ef_proto::plan::Learner;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+/// The file of new trees. None: the old ones stay.
+type Fitted = Option<Vec<u8>>;
+
+pub struct Trees {
+    learner: Learner,
+    inputs: usize,
+    /// The trees of the state's file, once a batch has needed them.
+    runner: Option<Arc<Runner>>,
+    fitting: Option<JoinHandle<Result<Fitted>>>,
+}
+
+impl Trees {
+    pub fn new(learner: &Learner, inputs: usize) -> Result<Trees> {
+        if !boost::IS_BUILT {
+            return Err(boost::not_built());
+        }
+        Ok(Trees { learner: learner.clone(), inputs, runner: None, fitting: None })
+    }
+
+    fn runner(&mut self, file: &[u8]) -> Result<Option<Arc<Runner>>> {
+        if self.runner.is_none() && !file.is_empty() {
+            self.runner = Some(Arc::new(Runner::of_learner(file, self.inputs)?));
+        }
+        Ok(self.runner.clone())
+    }
+
+    /// Predicts all rows, if there are trees yet.
+    pub fn predict(&mut self, file: &[u8], rows: &mut Rows) -> Result<()> {
+        if let Some(runner) = self.runner(file)? {
+            rows.scores =
+                boost::predict(&runner, rows.values.iter().map(|value| *value as f32).collect(), rows.inputs)?;
+            rows.is_scored.clone_from(&rows.is_whole);
+        }
+        Ok(())
+    }
+
+    /// Starts a fit that is due, and returns the result of one that has ended. The last fit is waited for, and has all rows.
+    pub fn fit(&mut self, model: &Learned, is_due: bool, is_last: bool) -> Result<Option<Fitted>> {
+        if is_due && (self.fitting.is_none() || is_last) {
+            // One fit at a time takes memory. An earlier result is not needed.
+            drop(self.fitting.take().map(JoinHandle::join));
+            let (learner, inputs, old) = (self.learner.clone(), self.inputs, self.runner(&model.trees)?);
+            let rows = model.window.as_ref().map(|window| window.ordered()).unwrap_or_default();
+            let thread = std::thread::Builder::new().name("trees".into());
+            let fitting = thread.spawn(move || boost::fit(&learner, &rows, inputs, old.as_deref()));
+            self.fitting = Some(fitting.unavailable(|| "cannot start a thread that fits trees".into())?);
+        }
+        let Some(ended) = self.fitting.take_if(|fitting| is_last || fitting.is_finished()) else { return Ok(None) };
+        let fitted =
+            ended.join().map_err(|_| Error::new(Code::Internal, "the thread that fits trees has panicked"))??;
+        match fitted {
+            Some(_) => self.runner = None,
+            None => tracing::info!("no new trees: the window has one label only, or the old trees are as good"),
+        }
+        Ok(Some(fitted))
+    }
+}

@@ -1,0 +1,188 @@
+//! `ML_PREDICT` with a model of the registry: the input's columns, then the outputs of the version that the row's key belongs to.
+//!
+//! A version never fails the task, because a job would then restart with the same version and the same row. A row that it cannot
+//! score has NULL outputs, and counts for the guard `errors`. All of that depends on the row and the generation alone, so a
+//! replay gives the same rows.
+
+use super::batches::pick;
+use super::tallies::Tallies;
+use super::{Operator, Scope};
+use crate::error::{Context, Result};
+use crate::keys::hash_rows;
+use crate::metrics::OperatorMetrics;
+use crate::model::{Runner, Versions, complete, numbers};
+use crate::state::Store;
+use arrow_array::cast::AsArray;
+use arrow_array::{Array, ArrayRef, Int64Array, RecordBatch, StringArray, UInt32Array, new_null_array};
+use arrow_schema::SchemaRef;
+use ef_columns::select::{concat, interleave};
+use ef_proto::counters::Counter;
+use ef_proto::model::{Pinned, bucket};
+use ef_proto::plan;
+use ef_proto::schema::{DataType, Schema};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The log has the first error of this many versions.
+const LOGGED_MAX: usize = 64;
+
+pub struct Score {
+    plan: plan::Score,
+    versions: Versions,
+    tallies: Tallies,
+    schema: SchemaRef,
+    /// Rows with NULL outputs in spite of their inputs.
+    unscored: u64,
+    logged: BTreeSet<u32>,
+    /// A bug for the tests to find.
+    switches_at_once: bool,
+}
+
+impl Score {
+    pub fn new(plan: &plan::Score, versions: Versions, subtask: u32, output: &Schema, switches_at_once: bool) -> Score {
+        let (tallies, schema) = (Tallies::new(&plan.reference.model, subtask), output.to_arrow());
+        Score { plan: plan.clone(), versions, tallies, schema, unscored: 0, logged: BTreeSet::new(), switches_at_once }
+    }
+
+    fn nulls(&self, rows: usize) -> Vec<ArrayRef> {
+        self.plan.model.outputs.fields.iter().map(|field| new_null_array(&field.ty.to_arrow(), rows)).collect()
+    }
+
+    /// The outputs, and the number of rows that failed. A batch that fails is halved until the failing rows are found.
+    fn predict(&mut self, version: u32, runner: &Runner, args: &[ArrayRef]) -> Result<(Vec<ArrayRef>, usize)> {
+        let rows = args[0].len();
+        let error = match runner.predict(args, rows) {
+            Ok(outputs) => return Ok((outputs, 0)),
+            Err(error) => error,
+        };
+        if rows == 1 {
+            if self.logged.len() < LOGGED_MAX && self.logged.insert(version) {
+                tracing::warn!("version {version} of {error}; such rows have NULL outputs");
+            }
+            return Ok((self.nulls(1), usize::from(complete(args).is_none_or(|valid| valid.is_valid(0)))));
+        }
+        let mut half = |from, rows| {
+            self.predict(version, runner, &args.iter().map(|arg| arg.slice(from, rows)).collect::<Vec<_>>())
+        };
+        let ((first, failed), (second, more)) = (half(0, rows / 2)?, half(rows / 2, rows - rows / 2)?);
+        let both = first.iter().zip(&second).map(|(first, second)| concat(&[first, second]));
+        Ok((both.collect::<std::result::Result<_, _>>().internal(|| "a model's outputs".into())?, failed + more))
+    }
+
+    /// Scores with one version, and counts for the guards.
+    fn score(&mut self, version: u32, runner: &Runner, args: &[ArrayRef]) -> Result<(Vec<ArrayRef>, usize)> {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the guard `latency` is about this machine; no row depends on it"
+        )]
+        let began = Instant::now();
+        let (outputs, failed) = self.predict(version, runner, args)?;
+        let is_slow = began.elapsed().as_millis() > u128::from(self.plan.slow_ms);
+        let rows = args[0].len() - complete(args).map_or(0, |valid| valid.null_count());
+        let is_float = |field: &ef_proto::schema::Field| matches!(field.ty, DataType::Float32 | DataType::Float64);
+        let fields = &self.plan.model.outputs.fields;
+        let not_numbers = match fields.iter().position(is_float) {
+            Some(float) => counted(&outputs[float], |value| !value.is_finite())?,
+            None => 0,
+        };
+        let alerts = match &fields[0].ty {
+            DataType::Boolean => outputs[0].as_boolean().true_count(),
+            ty if ty.is_numeric() => counted(&outputs[0], |value| value > 0.5)?,
+            _ => 0,
+        };
+        let (rollout, slow) = (self.versions.loaded().served.rollout, if is_slow { rows } else { 0 });
+        for (guard, bad) in plan::Score::GUARDS.into_iter().zip([failed + not_numbers, slow, alerts]) {
+            self.tallies.count(version, guard, rollout, (rows as i64, bad as i64));
+        }
+        Ok((outputs, failed))
+    }
+
+    /// The outputs of all rows, and for each row whether the candidate has scored it. Empty: it has scored none.
+    fn outputs(&mut self, batch: &RecordBatch) -> Result<(Vec<ArrayRef>, Vec<bool>)> {
+        let columns = |at: &[usize]| at.iter().map(|column| batch.column(*column).clone()).collect::<Vec<_>>();
+        let (loaded, args, rows) = (self.versions.loaded().clone(), columns(&self.plan.args), batch.num_rows());
+        let Some((champion, runner)) = loaded.served.champion.as_ref().zip(loaded.champion.as_ref()) else {
+            self.unscored += rows as u64;
+            return Ok((self.nulls(rows), Vec::new()));
+        };
+        let candidate = loaded.served.candidate.as_ref().zip(loaded.candidate.as_ref());
+        let Some((candidate, other)) = candidate.filter(|_| loaded.served.share > 0) else {
+            let (outputs, failed) = self.score(champion.number, runner, &args)?;
+            self.unscored += failed as u64;
+            if let Some((shadow, other)) = candidate {
+                self.score(shadow.number, other, &args)?;
+            }
+            return Ok((outputs, Vec::new()));
+        };
+        let mut hashes = Vec::new();
+        hash_rows(&columns(&self.plan.split_keys), &mut hashes)?;
+        let is_chosen = |hash: &u64| bucket(loaded.served.rollout, *hash) < loaded.served.share;
+        let chosen: Vec<bool> = hashes.iter().map(is_chosen).collect();
+        let (mut parts, mut places) = ([Vec::new(), Vec::new()], Vec::with_capacity(rows));
+        for (row, part) in (0..).zip(chosen.iter().map(|chosen| usize::from(*chosen))) {
+            places.push((part, parts[part].len()));
+            parts[part].push(row);
+        }
+        let mut scored = Vec::new();
+        for (rows, (version, runner)) in parts.into_iter().zip([(champion, runner), (candidate, other)]) {
+            let args = pick(&args, &UInt32Array::from(rows), "a model's inputs")?;
+            let (outputs, failed) = self.score(version.number, runner, &args)?;
+            self.unscored += failed as u64;
+            scored.push(outputs);
+        }
+        let both = scored[0].iter().zip(&scored[1]).map(|(old, new)| interleave(&[old, new], &places));
+        Ok((both.collect::<std::result::Result<_, _>>().internal(|| "a model's outputs".into())?, chosen))
+    }
+}
+
+/// The number of values that are not NULL and meet the condition.
+fn counted(column: &ArrayRef, condition: impl Fn(f64) -> bool) -> Result<usize> {
+    let values = numbers(column)?;
+    Ok(match column.nulls() {
+        None => values.iter().filter(|value| condition(**value)).count(),
+        Some(valid) => valid.valid_indices().filter(|row| condition(values[*row])).count(),
+    })
+}
+
+impl Operator for Score {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
+        if self.switches_at_once {
+            self.versions.switch_at_once()?;
+        }
+        let (outputs, chosen) = self.outputs(&batch)?;
+        let served = &self.versions.loaded().served;
+        let variants = (0..batch.num_rows()).map(|row| match chosen.get(row) {
+            Some(true) => (served.candidate.as_ref(), "candidate"),
+            _ => (served.champion.as_ref(), "champion"),
+        });
+        let number = |(version, _): (Option<&Pinned>, _)| version.map(|version| i64::from(version.number));
+        let (mut outputs, mut columns) = (outputs.into_iter(), batch.columns().to_vec());
+        columns.extend(self.plan.metadata.iter().filter_map(|key| -> Option<ArrayRef> {
+            Some(match key.as_str() {
+                plan::Score::VERSION => Arc::new(variants.clone().map(number).collect::<Int64Array>()),
+                plan::Score::VARIANT => {
+                    Arc::new(variants.clone().map(|(version, name)| version.map(|_| name)).collect::<StringArray>())
+                }
+                _ => outputs.next()?,
+            })
+        }));
+        scope.emit(&self.schema, columns, "appending a model's outputs")
+    }
+
+    fn on_generation(&mut self, generation: u32) -> Result<()> {
+        self.versions.switch(generation)
+    }
+
+    fn snapshot(&mut self, _: &mut dyn Store) -> Result<Vec<u8>> {
+        Ok(self.tallies.blob())
+    }
+
+    fn restore(&mut self, _: &mut dyn Store, blobs: &[Vec<u8>]) -> Result<()> {
+        self.tallies.restore(blobs)
+    }
+
+    fn count(&self, metrics: &OperatorMetrics) {
+        metrics.set(Counter::UnscoredRows, self.unscored);
+    }
+}

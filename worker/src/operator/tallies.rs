@@ -1,0 +1,56 @@
+//! What an operator has counted for guards, by version. The counts are its blob, so they are exactly once, and the leader reads
+//! them from each manifest.
+
+use crate::error::{Context, Error, Result};
+use ef_proto::model::TALLIES;
+use ef_proto::wire::generated::control::{self, Tally};
+use ef_registry::guard;
+use prost::Message;
+use std::collections::BTreeSet;
+
+/// The counts of this many versions are kept: those that were counted last.
+const VERSIONS_MAX: usize = 16;
+
+pub struct Tallies {
+    model: String,
+    /// The first subtask takes over the counts of all old ones.
+    is_first: bool,
+    /// The one counted last stands last.
+    tallies: Vec<Tally>,
+}
+
+impl Tallies {
+    pub fn new(model: &str, subtask: u32) -> Tallies {
+        Tallies { model: model.into(), is_first: subtask == 0, tallies: Vec::new() }
+    }
+
+    pub fn count(&mut self, version: u32, guard: &str, rollout: u32, (rows, bad): (i64, i64)) {
+        let known = self.tallies.iter().rposition(|tally| tally.version == version && tally.guard == guard);
+        let new = || Tally { model: self.model.clone(), version, guard: guard.into(), ..Tally::default() };
+        let mut tally = known.map_or_else(new, |at| self.tallies.remove(at));
+        guard::count(&mut tally, rollout, rows, bad);
+        self.tallies.push(tally);
+        if known.is_none()
+            && self.tallies.iter().map(|tally| tally.version).collect::<BTreeSet<_>>().len() > VERSIONS_MAX
+        {
+            let oldest = self.tallies[0].version;
+            self.tallies.retain(|tally| tally.version != oldest);
+        }
+    }
+
+    pub fn blob(&self) -> Vec<u8> {
+        [TALLIES, &control::Tallies { tallies: self.tallies.clone() }.encode_to_vec()].concat()
+    }
+
+    pub fn restore(&mut self, blobs: &[Vec<u8>]) -> Result<()> {
+        let mut all = Vec::new();
+        for blob in blobs.iter().filter(|_| self.is_first) {
+            let message =
+                blob.strip_prefix(TALLIES).ok_or_else(|| Error::corrupt("its counts have an unknown form"))?;
+            all.extend(control::Tallies::decode(message).corrupt(|| "its counts".into())?.tallies);
+        }
+        // A new text may name another model of the registry.
+        self.tallies = guard::sum(all.iter().filter(|tally| tally.model == self.model));
+        Ok(())
+    }
+}
