@@ -139,3 +139,32 @@ fn registered_file_is_compared_with_its_profile_and_its_parent() {
         "{found:?}"
     );
 }
+
+#[test]
+fn learner_that_is_killed_publishes_each_version_once_and_ends_as_one_that_was_not() {
+    let sql = COUNTED.replace("'1000000'", "'1500'")
+        + "SET 'execution.checkpointing.interval' = '50 ms';
+           CREATE MODEL m INPUT (x DOUBLE) OUTPUT (said DOUBLE) WITH (
+             'provider' = 'learn', 'algorithm' = 'linear-regression', 'publish.interval' = '1 ms', 'publish.min-rows' = '100');
+           SELECT said FROM ML_LEARN(TABLE t, MODEL m, DESCRIPTOR(n), DESCRIPTOR(x));";
+    let versions = |kills: usize| {
+        let work = tempfile::tempdir().expect("a temporary directory");
+        let run = || Run::sql(work.path(), &sql).args(&["--state-dir", "state"]);
+        let folder = work.path().join("state/models/m/v");
+        let count = || std::fs::read_dir(&folder).map_or(0, Iterator::count);
+        for _ in 0..kills {
+            let (before, mut running) = (count(), run().start().expect("it starts"));
+            // The job may have read all its rows.
+            let _ = running.until(|| count() > before);
+            running.signal(libc::SIGKILL);
+            running.wait().expect("it ends");
+        }
+        run().done().success();
+        let paths = (1..).map(|number| folder.join(format!("{number:08}.json"))).take_while(|path| path.exists());
+        let all: Vec<_> = paths.map(|path| ef_tests::table::json(&path)).collect();
+        let rows: Vec<_> = all.iter().map(|version| version["metrics"]["rows"].as_f64()).collect();
+        assert!(rows.is_sorted_by(|one, next| one < next) && rows.last() == Some(&Some(3000.0)), "{rows:?}");
+        all.last().map(|version| version["sha256"].clone())
+    };
+    assert_eq!(versions(6), versions(0));
+}

@@ -28,6 +28,7 @@ BATCH = 1024
 RANGES = [(295, 305), (305, 314), (1200, 2000), (20, 70), (0, 250), (0, 2)]
 NAMES = [f"x{at}" for at in range(len(RANGES))]
 LOAD_ROWS_PER_SECOND = 20_000
+SUBTASKS = 8
 
 
 def source(rows: int, kind: str) -> str:
@@ -71,7 +72,7 @@ def score(work: Path, files: list[str]) -> None:
         model = f"CREATE MODEL m{number} INPUT ({declared(NAMES, 'FLOAT')}) OUTPUT (p FLOAT) WITH ('provider' = 'registry');"
         text = f"{source(rows, 'FLOAT')} {sink} {model} INSERT INTO o SELECT"
         whole = seconds(work, f"{text} * FROM ML_PREDICT(TABLE t, MODEL m{number}, DESCRIPTOR({', '.join(NAMES)}));")
-        without = seconds(work, f"{text} *, x0 FROM t;")
+        without = seconds(work, f"{text} *, x0 AS p FROM t;")
         ours = f"ML_PREDICT {rows / (whole - without):,.0f} rows/s, the whole job {rows / whole:,.0f}"
         print(f"{Path(file).name}: {ours}, onnxruntime {theirs:,.0f}")
 
@@ -110,7 +111,7 @@ def switch(work: Path, megabytes: int, switches: int) -> None:
       SELECT n, version, CAST(y AS BIGINT) AS y FROM ML_PREDICT(TABLE t, MODEL m, DESCRIPTOR(x)) WHERE MOD(n, 23) = 0 OR y <> version;"""
     listen = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]
     arrivals: list[tuple[float, int, int, int]] = []
-    with subprocess.Popen(command(work, sql, 8) + listen, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as job:
+    with subprocess.Popen(command(work, sql, SUBTASKS) + listen, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as job:
         assert job.stdout and job.stderr
         out, address = job.stdout, job.stderr.readline().split()[1].removeprefix("grpc=")
 
@@ -140,8 +141,11 @@ def switch(work: Path, megabytes: int, switches: int) -> None:
         finally:
             job.kill()
     at, n, version_of, y = np.array(arrivals).T
-    late = at - n / LOAD_ROWS_PER_SECOND
-    late = 1000 * (late - late[at > calm[0]].min())
+    # The subtasks of the source take blocks of rows in turn, and each starts at a time of its own.
+    subtask, place = n // BATCH % SUBTASKS, n // (BATCH * SUBTASKS) * BATCH + n % BATCH
+    late = 1000 * (at - place * SUBTASKS / LOAD_ROWS_PER_SECOND)
+    for one in range(SUBTASKS):
+        late[subtask == one] -= late[(subtask == one) & (at > calm[0])].min()
     during = np.any([(start <= at) & (at <= end) for start, end in spans], axis=0)
     usual, switching = np.percentile(late[(calm[0] <= at) & (at <= calm[1])], 99), np.percentile(late[during], 99)
     print(f"{switches} switches among {versions} versions of {megabytes} MB, each in {np.median(np.diff(spans)) - 0.05:.2f} s")

@@ -113,3 +113,25 @@ fn published_trees_say_what_the_library_says_of_every_row() {
         }
     }
 }
+
+#[test]
+fn version_is_due_after_enough_rows_behind_an_interval_a_drift_or_a_change_of_the_loss() {
+    use ef_proto::plan::{Publish, PublishAction};
+    let (action, rollout) = (PublishAction::Promote, Default::default());
+    let publish = Publish { interval_ms: 100, on_loss: true, on_drift: true, min_rows: 1000, action, rollout };
+    let (mut watch, mut rows) = (watch::Watch::default(), 0..);
+    for (offset, loss, now_ms, why) in [
+        (0.0, 0.1, 10, Some("its first rows")),
+        (0.0, 0.1, 109, None),
+        (0.0, 0.1, 110, Some("its interval has passed")),
+        (0.5, 0.1, 120, Some("`x` has drifted")),
+        (0.5, 0.9, 130, Some("its loss has changed")),
+    ] {
+        rows.by_ref().take(3000).for_each(|at| watch.learned(&publish, &[offset + chance(at)], Some(loss)));
+        assert_eq!(watch.due(&publish, now_ms), why);
+        if why.is_some() {
+            watch.make(&["x"], now_ms);
+            assert_eq!(watch.due(&publish, now_ms + 1000), None, "no rows since");
+        }
+    }
+}

@@ -142,7 +142,7 @@ pub fn function(function: &Function, scalar_only: bool, is_own: bool) -> Result<
         Some(WindowType::WindowSpec(WindowSpec { window_name: None, .. }))
             if WINDOWED.contains(&name.as_str())
                 || matches!(name.as_str(), "LISTAGG" | "PERCENTILE")
-                || name.starts_with("BITMAP_") && is_aggregate(&name)
+                || (name.starts_with("BITMAP_") || name.starts_with("ML_")) && is_aggregate(&name)
                 || LIBRARY.aggregates.contains_key(&name.to_lowercase()) => {}
         Some(WindowType::WindowSpec(WindowSpec { window_name: Some(name), .. }) | WindowType::NamedWindow(name)) => {
             return Err(unknown(name));

@@ -7,6 +7,7 @@ mod joins;
 mod kafka;
 mod lookup;
 mod manual;
+mod models;
 mod nasty;
 mod own;
 mod patterns;
