@@ -49,7 +49,7 @@ impl Core {
         // The first argument of these is the metric's name, which the user has not written as one.
         let is_metric = matches!(self.builtin, Builtin::MlLoss | Builtin::MlCell);
         let found: Vec<String> = args.iter().skip(is_metric.into()).map(DataType::to_string).collect();
-        let name = if is_metric { "a metric of a model" } else { self.builtin.shown() };
+        let name = if is_metric { "a metric of a model".into() } else { self.builtin.shown() };
         DataFusionError::Plan(format!("{name} takes {accepted}, found ({})", found.join(", ")))
     }
 
