@@ -211,7 +211,8 @@ fn model_is_learned_above_three_sites_rolled_out_judged_and_taken_back() {
     // A good one passes in waves. The site that is away starts again with what it has, and follows when it is back.
     circle.fleet.sites[2].place.restart();
     register(&circle.fleet.cloud.ctl, &onnx::logistic(&[1.0], -75.0));
-    let quick = ["--steps", "shadow,50%", "--sites", "a", "--every", "1ms", "--min-rows", "60", "--guard", "errors"];
+    let quick =
+        ["--steps", "shadow,50%", "--sites", "site=a", "--every", "1ms", "--min-rows", "60", "--guard", "errors"];
     circle.roll_out("3", &quick);
     circle.until("promoted", None, |model| sites_with(model, 3, 0) == ["a", "b"]);
     circle.until("scoring alone", Some(2), |model| sites_with(model, 1, 0) == [""]);
@@ -220,7 +221,7 @@ fn model_is_learned_above_three_sites_rolled_out_judged_and_taken_back() {
     circle.until("everywhere", None, |model| sites_with(model, 3, 0) == ["a", "b", "c"]);
 
     // A site that loses its link during a rollout stops it by its own counts, and the cloud learns of that.
-    circle.roll_out("2", &["--steps", "50%", "--sites", "c", "--every", "1h"]);
+    circle.roll_out("2", &["--steps", "50%", "--sites", "site=c", "--every", "1h"]);
     let describe = || circle.fleet.cloud.ctl.json(&["model", "describe", "failure"]);
     assert!(wait::until(PATIENCE, || sites_with(&describe(), 3, 2) == ["c"]), "{}", describe());
     circle.fleet.sites[2].link.cut();
