@@ -78,7 +78,7 @@ fn the_generator_makes_every_variant() {
 
 #[test]
 fn a_valid_plan_has_every_kind_of_operator_and_reads_back() {
-    let plan = valid::plan();
+    let plan = valid::with_models();
     plan.validate().expect("valid");
     let kinds: BTreeSet<_> = plan.operators.iter().map(|op| op.kind.name()).collect();
     let all: BTreeSet<_> = NAMES.iter().filter_map(|name| name.strip_prefix("OperatorKind::")).collect();

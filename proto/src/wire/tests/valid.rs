@@ -1,4 +1,4 @@
-//! A small valid plan with every kind of operator: a job with a window per device, a join of it with itself, a model
+//! A small valid plan with the kinds of operators: a job with a window per device, a join of it with itself, a model
 //! and a changelog.
 
 use crate::connector::lookup::*;
@@ -388,4 +388,57 @@ pub fn plan() -> Plan {
         heirs: Vec::new(),
         earlier: Vec::new(),
     }
+}
+
+/// [`plan`], and behind its second operator a chain of those that use the registry or learn.
+pub fn with_models() -> Plan {
+    use DataType::{Float64, Int64};
+    let reference = crate::model::Reference::parse("m@champion").expect("a reference");
+    let (name, provider, path, digest, bindings) = Default::default();
+    let (inputs, outputs) = (schema(&[Float64]), schema(&[Float64]));
+    let model = Model { name, provider, path, digest, inputs, outputs, bindings, batch_rows: 1 };
+    let learner = Learner {
+        algorithm: Algorithm::Linear,
+        scales: true,
+        classes: vec![],
+        rate: 0.01,
+        intercept_rate: 0.01,
+        l2: 0.0,
+        clip: 1e12,
+        positive_weight: 1.0,
+        window_rows: 0,
+        budget: 0.0,
+        only_better: false,
+    };
+    let mut plan = plan();
+    let mut input = plan.operator(OperatorId(2)).expect("it has one").schema.clone();
+    let (args, keys, metadata) = (|| vec![1], || vec![0], vec![String::new(), Score::VERSION.into()]);
+    let score = Score {
+        reference: reference.clone(),
+        model: model.clone(),
+        metadata,
+        args: args(),
+        split_keys: keys(),
+        slow_ms: 9,
+    };
+    let learn = Learn { model, learner, args: args(), label: Some(1), keys: keys(), ttl_ms: None, publish: None };
+    let change = Change { detector: Detector::Adwin, value: 1, keys: keys(), ttl_ms: None, delta: 0.1, threshold: 1.0 };
+    let chain = [
+        OperatorKind::Score(score),
+        OperatorKind::Learn(learn),
+        OperatorKind::Change(change),
+        OperatorKind::Bins(Bins { reference: reference.clone(), features: vec!["x".into()], args: args() }),
+        OperatorKind::Calc(Calc { filter: None, project: vec![Expr::column(input.len() + 1, Int64); 3] }),
+        OperatorKind::Guard(Guard { reference, guards: vec!["wrong".into()], changelog: false }),
+        sink(SinkConnector::Blackhole, None, false),
+    ];
+    for (id, kind) in (100..).zip(chain) {
+        let is_keyed = matches!(kind, OperatorKind::Learn(_) | OperatorKind::Change(_));
+        let exchange = if is_keyed { Exchange::Hash(keys()) } else { Exchange::Forward };
+        plan.edges.push(Edge { exchange, ..edge(if id == 100 { 2 } else { id - 1 }, id, 0) });
+        let columns = kind.about().output(&[input]).expect("it fits its input");
+        input = schema(&columns.into_iter().map(|column| column.ty).collect::<Vec<_>>());
+        plan.operators.push(operator(id, kind, input.clone()));
+    }
+    plan
 }
