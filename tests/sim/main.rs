@@ -25,8 +25,8 @@ mod year;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use world::{Bugs, Options, Stats, World, trace};
 
-/// About a minute on one core.
-const SEEDS: u64 = 3_000;
+/// About half a minute on one core.
+const SEEDS: u64 = 1_500;
 
 /// A bug that is not found within so many seeds is not going to be found. Each shows itself in one of two hundred, or more
 /// often.

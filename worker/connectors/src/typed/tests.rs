@@ -54,6 +54,7 @@ const SAMPLES: &[Sample] = &[
     ("datagen", Use::Read, &[("fields.X.kind", "sequence"), ("fields.X.start", "1"), ("fields.X.end", "9")]),
     ("nexmark", Use::Read, &[("nexmark.table", "bid")]),
     ("print", Use::Written, &[]),
+    ("model-guard", Use::Written, &[("model", "failure")]),
     ("blackhole", Use::Written, &[]),
 ];
 
