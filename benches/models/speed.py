@@ -20,8 +20,9 @@ from pathlib import Path
 import numpy as np
 import onnx
 import onnxruntime
-from jobs import command, declared, efctl
 from onnx import TensorProto, helper, numpy_helper
+
+from jobs import command, declared, efctl
 
 BATCH = 1024
 # The inputs of AI4I.
@@ -32,7 +33,9 @@ SUBTASKS = 8
 
 
 def source(rows: int, kind: str) -> str:
-    ranges = "".join(f", 'fields.{name}.min' = '{low}', 'fields.{name}.max' = '{high}'" for name, (low, high) in zip(NAMES, RANGES))
+    ranges = "".join(
+        f", 'fields.{name}.min' = '{low}', 'fields.{name}.max' = '{high}'" for name, (low, high) in zip(NAMES, RANGES)
+    )
     options = f"'connector' = 'datagen', 'rows-per-second' = '1000000000', 'number-of-rows' = '{rows}'{ranges}"
     return f"CREATE TABLE t ({declared(NAMES, kind)}) WITH ({options});"
 
@@ -111,7 +114,9 @@ def switch(work: Path, megabytes: int, switches: int) -> None:
       SELECT n, version, CAST(y AS BIGINT) AS y FROM ML_PREDICT(TABLE t, MODEL m, DESCRIPTOR(x)) WHERE MOD(n, 23) = 0 OR y <> version;"""
     listen = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]
     arrivals: list[tuple[float, int, int, int]] = []
-    with subprocess.Popen(command(work, sql, SUBTASKS) + listen, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as job:
+    with subprocess.Popen(
+        command(work, sql, SUBTASKS) + listen, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+    ) as job:
         assert job.stdout and job.stderr
         out, address = job.stdout, job.stderr.readline().split()[1].removeprefix("grpc=")
 
