@@ -28,7 +28,7 @@ pub struct Row {
     /// Event time, and behind a window its number.
     pub time: i64,
     pub sum: u64,
-    /// Of the model that has scored it, until it is published.
+    /// The model version that scored the row. The sink clears it when it publishes.
     pub version: u32,
 }
 

@@ -186,7 +186,7 @@ pub struct ModelJob {
     pub desired: Desired,
     pub scoring: Scoring,
     pub refusals: Vec<Refusal>,
-    /// Of its newest checkpoint.
+    /// The counts of guards in the job's newest checkpoint.
     pub tallies: Vec<Tally>,
 }
 

@@ -98,7 +98,7 @@ pub struct CheckpointRecord {
     /// That it refers to, and what of that was new.
     pub bytes: u64,
     pub new_bytes: u64,
-    /// Of the job's models, as its barrier has carried it.
+    /// The generation of models that the checkpoint's barrier carried.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub generation: u32,
 }

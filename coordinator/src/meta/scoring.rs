@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scoring {
-    /// Of the rows after the newest checkpoint.
+    /// The assignment that scores the rows after the newest checkpoint.
     pub current: Assignment,
     /// The checkpoint after which `current` holds. 0: from the start of the job's text.
     pub since: Epoch,

@@ -93,7 +93,7 @@ impl Mirror {
                 self.store(changes.message().await.map_err(failed)?.ok_or_else(ended)?, &mut parent).await?;
             }
         };
-        // Of a stream that has ended, `take` has the reason.
+        // The reporting future never ends: `take` returns the error of a closed stream.
         let report = async {
             report(&models, reports).await;
             std::future::pending().await

@@ -87,7 +87,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Settings {
-    /// Of a coordinator, whose environment says how its store is reached.
+    /// The settings of a coordinator, which takes the store's endpoint and keys from its environment.
     pub fn of(registry: String, clock: Clock, parent: Option<(&Parent, &watch::Receiver<Option<Above>>)>) -> Settings {
         let place = |parent: &Parent| Place { site: parent.site.clone(), labels: parent.labels.clone() };
         Settings {

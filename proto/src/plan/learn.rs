@@ -84,7 +84,7 @@ pub struct Change {
     pub ttl_ms: Option<u64>,
     /// ADWIN: its confidence. Page-Hinkley: the change that is tolerated.
     pub delta: f64,
-    /// Of Page-Hinkley.
+    /// The cumulative deviation at which Page-Hinkley reports a change.
     pub threshold: f64,
 }
 

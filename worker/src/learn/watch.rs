@@ -27,7 +27,7 @@ pub struct Watch {
     /// When the last version was made. 0: there is none.
     #[prost(int64, tag = "3")]
     made_ms: i64,
-    /// Of the predictions since the last version.
+    /// The summed loss of the predictions since the last version.
     #[prost(double, tag = "4")]
     loss_sum: f64,
     #[prost(uint64, tag = "5")]
@@ -39,7 +39,7 @@ pub struct Watch {
     change: String,
     #[prost(double, repeated, tag = "8")]
     sample: Vec<f64>,
-    /// Of the last version.
+    /// The profile of the last version, which drift is measured against.
     #[prost(message, repeated, tag = "9")]
     profile: Vec<FeatureProfile>,
     /// Rows in each bin of each input.

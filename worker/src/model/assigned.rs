@@ -44,7 +44,7 @@ static FETCHING: Semaphore = Semaphore::const_new(1);
 #[derive(Default)]
 pub struct Loaded {
     pub served: Served,
-    /// Of an operator that scores.
+    /// The loaded models. Only an operator that scores has them.
     pub champion: Option<Arc<Runner>>,
     pub candidate: Option<Arc<Runner>>,
     /// The champion's, for an operator that measures drift.

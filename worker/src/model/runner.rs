@@ -138,7 +138,7 @@ pub fn signature(file: &[u8]) -> Result<String> {
 pub struct Runner {
     name: String,
     ports: Vec<Port>,
-    /// Of the graph's outputs.
+    /// The names of the graph's outputs.
     names: Vec<String>,
     feed: Feed,
     shapes: Vec<Vec<usize>>,

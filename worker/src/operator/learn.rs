@@ -33,13 +33,13 @@ use trees::Trees;
 /// The model of one key.
 #[derive(Clone, PartialEq, Message)]
 struct Learned {
-    /// Of an online algorithm.
+    /// The parameters of an online algorithm.
     #[prost(double, repeated, tag = "1")]
     parameters: Vec<f64>,
-    /// Of a model that is published.
+    /// The state that decides when a published model makes its next version.
     #[prost(message, optional, boxed, tag = "2")]
     watch: Option<Box<Watch>>,
-    /// Of boosted trees: the rows, and the ONNX file of the trees that predict.
+    /// The rows that boosted trees are fitted to, and the ONNX file of the trees that predict.
     #[prost(message, optional, boxed, tag = "3")]
     window: Option<Box<Window>>,
     #[prost(bytes = "vec", tag = "4")]

@@ -11,7 +11,7 @@ pub struct Declared {
     pub model: Model,
     /// None: the model is a file.
     pub scoring: Option<Scoring>,
-    /// Of `'provider' = 'learn'`.
+    /// The learner's settings. None: the provider is not `learn`.
     pub training: Option<Training>,
 }
 

@@ -162,7 +162,7 @@ fn roc_auc(counts: &Counts) -> Option<f64> {
     (negatives > 0.0 && positives > 0.0).then(|| ordered / (negatives * positives))
 }
 
-/// Of class 1 if there are no classes but 0 and 1; else the mean over all classes that came. A ratio without rows is 0.
+/// Precision, recall or F1: of class 1 if the classes are 0 and 1, else the mean over all classes. A ratio without rows is 0.
 fn of_classes(metric: &str, counts: &Counts, is_macro: bool) -> Option<f64> {
     // By class: rows predicted correctly, rows with that label, rows with that prediction.
     let mut classes: BTreeMap<i32, [f64; 3]> = BTreeMap::new();
