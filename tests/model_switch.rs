@@ -113,15 +113,8 @@ fn kills_during_switches_and_rollouts_keep_the_promise() {
         wait::nap(Duration::from_secs_f64(0.6 * chance.random::<f64>().powi(4)));
         let who = [Who::Coordinator, Who::Worker(0), Who::Worker(1)][chance.random_range(0..3)];
         cluster.kill(who);
-        // A child that was being started to try a model has the worker's lock until its program begins. A worker that is
-        // refused for that is started again, as a service would be.
-        let is_back = wait::until(PATIENCE, || {
-            if !cluster.is_up(who) {
-                cluster.restart(who);
-            }
-            cluster.is_ready(who)
-        });
-        assert!(is_back, "{}", cluster.tails());
+        cluster.restart(who);
+        cluster.await_ready(who);
         let last = cluster.wait_state(&id, "RUNNING", PATIENCE)["last_checkpoint"].as_u64().expect("an epoch");
         cluster.wait_checkpoint(&id, last + 1);
     }

@@ -64,8 +64,8 @@ impl Directories {
 /// One process uses a state directory, also before it holds a job.
 fn lock(state: &Path) -> Result<Lock, String> {
     let path = state.join(".edgeflow-lock");
-    let lock =
-        Lock::take(&path).map_err(|e| format!("cannot write to the state directory {}: {e}", state.display()))?;
+    let lock = Lock::take_at_start(&path)
+        .map_err(|e| format!("cannot write to the state directory {}: {e}", state.display()))?;
     lock.ok_or_else(|| {
         format!("another process uses the state directory {}: `{}` is locked", state.display(), path.display())
     })

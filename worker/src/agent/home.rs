@@ -31,7 +31,7 @@ impl Home {
         let failed = || format!("cannot use the data directory `{shown}`");
         create_directory(directory).unavailable(failed)?;
         let path = directory.join("lock");
-        let lock = Lock::take(&path).unavailable(failed)?.ok_or_else(|| {
+        let lock = Lock::take_at_start(&path).unavailable(failed)?.ok_or_else(|| {
             let message = format!(
                 "another worker uses the data directory `{shown}`: `{}` is locked; give each its own --data-dir",
                 path.display()

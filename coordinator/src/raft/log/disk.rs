@@ -53,7 +53,7 @@ impl Disk {
             Error::new(Code::Unavailable, format!("cannot use the raft log in `{}`: {e}", directory.display()))
         };
         ef_store::create_directory(directory).map_err(|e| failed(&e))?;
-        let lock = Lock::take(&directory.join("lock")).map_err(|e| failed(&e))?;
+        let lock = Lock::take_at_start(&directory.join("lock")).map_err(|e| failed(&e))?;
         let lock = lock.ok_or_else(|| {
             let message = format!("another process uses the raft log in `{}`: one at a time", directory.display());
             Error::new(Code::Conflict, message)
