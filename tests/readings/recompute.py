@@ -156,7 +156,7 @@ def windows(readings: list[Reading], size: int, counts: bool) -> Iterator[tuple[
 def sessions(readings: list[Reading]) -> Iterator[tuple[int, Row]]:
     kept = in_time([reading for reading in readings if not reading.row["is_held_up"]], None)
     starts = [0] + [at + 1 for at, (old, new) in enumerate(pairwise(kept)) if new.time - old.time > GAP]
-    for first, last in pairwise([*starts, len(kept)]):
+    for first, last in pairwise([*starts, len(kept)] if kept else []):
         yield kept[first].time, figures(kept[first:last], 0, 2 * END, 0)
 
 

@@ -98,7 +98,12 @@ impl Lowering<'_> {
         for (measure, part) in
             wanted.iter().flat_map(|w| w.figure.measure.parts().iter().map(|part| (w.figure.measure, part)))
         {
-            let function = if *part == Part::Value { AggregateFunction::Max } else { AggregateFunction::Sum };
+            let function = match part {
+                // A window in which no time has passed has one slice with a value. Unlike LAST_VALUE, MAX has two phases.
+                Part::Value if has_slices => AggregateFunction::Max,
+                Part::Value => AggregateFunction::LastValue,
+                Part::Amount | Part::Time => AggregateFunction::Sum,
+            };
             let out = Field::new(
                 format!("{}.{}", measure.sql(), format!("{part:?}").to_lowercase()),
                 DataType::Float64,
