@@ -47,6 +47,22 @@ def sets(r: random.Random) -> str:
     return f"SELECT k, b, {more}{calls(r, True)} FROM t{r.choice([*WHERE, NOTHING])} GROUP BY {r.choice(SETS)}{r.choice(HAVING)}"
 
 
+def spelled_sets(r: random.Random) -> str:
+    """Sets of expressions, one of which may be a part of the other, each spelled in several ways."""
+    spellings = [
+        ["k", "t.k", "`k`", "(k)"],
+        ["UPPER(k)", "upper(t.k)"],
+        ["v", "`t`.v"],
+        ["v + 1", "(v + 1)", "t.v + (1)"],
+        ["CAST(v AS STRING)", "cast(t.v AS STRING)"],
+        ["CAST(ts AS DATE)"],
+    ]
+    first, second = r.sample(spellings, 2)
+    a, b = (lambda: r.choice(first)), (lambda: r.choice(second))
+    grouping = r.choice([f"ROLLUP ({a()}, {b()})", f"CUBE ({a()}, {b()})", f"GROUPING SETS (({a()}), ({b()}))"])
+    return f"SELECT {a()} AS g0, {b()} AS g1, GROUPING({a()}, {b()}) AS g, SUM(v) AS x0, MAX(k) AS x1 FROM t GROUP BY {grouping}"
+
+
 def whole(r: random.Random) -> str:
     return f"SELECT {calls(r, True)} FROM t{r.choice([*WHERE, NOTHING])}{r.choice(HAVING)}"
 
@@ -104,4 +120,4 @@ def over_windows(r: random.Random) -> str:
 
 def query(r: random.Random) -> Query:
     kinds = [grouped, grouped, grouped, sets, sets, whole, distinct, over_changes, over_changes, over_changes_whole, over_windows]
-    return Query(r.choice(kinds)(r))
+    return Query(r.choice([*kinds, spelled_sets])(r))

@@ -1,6 +1,7 @@
 //! GROUPING SETS, ROLLUP and CUBE: a SELECT for each set of columns, joined by UNION ALL. Columns that a set lacks are NULL
 //! there.
 
+use super::spelling::Spelling;
 use crate::planner::contract::edition::{Edition, since};
 use crate::planner::functions::names::is_aggregate;
 use crate::planner::text::build::{self, cast, unnamed};
@@ -56,8 +57,9 @@ pub fn expand(body: &mut SetExpr) -> Result<(), PlannerError> {
             return Err(unsupported(message, select.group_by.span(), "accepted: CUBE of six columns"));
         }
     }
-    let all: HashSet<Expr> = sets.iter().flatten().cloned().collect();
-    let mut selects = sets.iter().map(|set| of_set(select, set, &all));
+    let spelling = Spelling::new(select);
+    let all: HashSet<Expr> = sets.iter().flatten().map(|expr| spelling.of(expr)).collect();
+    let mut selects = sets.iter().map(|set| of_set(select, set, &all, &spelling));
     let Some(first) = selects.next() else { return Ok(()) };
     let union = |left: SetExpr, right: SetExpr| SetExpr::SetOperation {
         op: SetOperator::Union,
@@ -69,7 +71,7 @@ pub fn expand(body: &mut SetExpr) -> Result<(), PlannerError> {
     Ok(())
 }
 
-fn of_set(select: &Select, set: &Set, all: &HashSet<Expr>) -> SetExpr {
+fn of_set(select: &Select, set: &Set, all: &HashSet<Expr>, spelling: &Spelling) -> SetExpr {
     let mut select = select.clone();
     select.group_by = GroupByExpr::Expressions(set.clone(), vec![]);
     // A column keeps its name where it is NULL.
@@ -86,8 +88,8 @@ fn of_set(select: &Select, set: &Set, all: &HashSet<Expr>) -> SetExpr {
             *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias: Ident::with_quote('`', name) };
         }
     }
-    let missing: HashSet<&Expr> = all.iter().filter(|expr| !set.contains(expr)).collect();
-    let mut nulls = Nulls { missing, within: 0, aggregates: false };
+    let grouped = set.iter().map(|expr| spelling.of(expr)).collect();
+    let mut nulls = Nulls { spelling, all, grouped, within: 0, aggregates: false };
     let _ = select.projection.visit(&mut nulls);
     let _ = select.having.visit(&mut nulls);
     if set.is_empty() && !nulls.aggregates {
@@ -97,10 +99,13 @@ fn of_set(select: &Select, set: &Set, all: &HashSet<Expr>) -> SetExpr {
     SetExpr::Select(Box::new(select))
 }
 
-/// Replaces columns that are not grouped by with NULL, except inside aggregates.
+/// Replaces the expressions that only other sets group by with NULL, except inside aggregates and the set's own expressions.
 struct Nulls<'a> {
-    missing: HashSet<&'a Expr>,
-    /// Calls that are open whose arguments stay.
+    spelling: &'a Spelling,
+    /// The expressions of all sets and those of this one, in that spelling.
+    all: &'a HashSet<Expr>,
+    grouped: HashSet<Expr>,
+    /// The depth of the visitor in an expression that stays as it is.
     within: usize,
     aggregates: bool,
 }
@@ -109,31 +114,34 @@ impl VisitorMut for Nulls<'_> {
     type Break = ();
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let Some(is_aggregate) = keeps_arguments(expr) {
-            self.within += 1;
-            self.aggregates |= is_aggregate;
+        match keeps_arguments(expr) {
+            Some(true) => self.aggregates = true,
+            Some(false) => *expr = number(self.grouping(expr)),
+            None if self.within > 0 => {}
+            None if self.is_missing(expr) => *expr = Expr::Value(Value::Null.with_empty_span()),
+            None if self.grouped.contains(&self.spelling.of(expr)) => {}
+            None => return ControlFlow::Continue(()),
         }
+        self.within += 1;
         ControlFlow::Continue(())
     }
 
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let Some(is_aggregate) = keeps_arguments(expr) {
-            self.within -= 1;
-            if !is_aggregate {
-                *expr = number(self.grouping(expr));
-            }
-        } else if self.within == 0 && self.missing.contains(&*expr) {
-            *expr = Expr::Value(Value::Null.with_empty_span());
-        }
+    fn post_visit_expr(&mut self, _: &mut Expr) -> ControlFlow<()> {
+        self.within = self.within.saturating_sub(1);
         ControlFlow::Continue(())
     }
 }
 
 impl Nulls<'_> {
+    fn is_missing(&self, expr: &Expr) -> bool {
+        let expr = self.spelling.of(expr);
+        self.all.contains(&expr) && !self.grouped.contains(&expr)
+    }
+
     /// GROUPING and GROUPING_ID: a bit for each argument, 1 where it is not grouped by.
     fn grouping(&self, call: &Expr) -> u64 {
         let Expr::Function(Function { args: FunctionArguments::List(list), .. }) = call else { return 0 };
-        let is_missing = |arg: &FunctionArg| unnamed(arg).is_some_and(|expr| self.missing.contains(expr));
+        let is_missing = |arg: &FunctionArg| unnamed(arg).is_some_and(|expr| self.is_missing(expr));
         list.args.iter().fold(0, |bits, arg| bits << 1 | u64::from(is_missing(arg)))
     }
 }

@@ -16,6 +16,7 @@ pub mod rewriter;
 pub mod rows;
 pub mod sets;
 pub mod similar;
+pub mod spelling;
 pub mod table;
 pub mod table_call;
 pub mod ttl;

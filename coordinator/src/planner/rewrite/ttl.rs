@@ -24,7 +24,8 @@ pub fn input<'a>(select: &'a mut Select, ttl: &Ttl) -> Result<(&'a mut TableFact
         .hint(format!("accepted: {}", if known.is_empty() { "a table of its FROM".into() } else { known.join(", ") })))
 }
 
-fn alias(factor: &TableFactor) -> Option<TableAlias> {
+/// The name of a table or a subquery in the query.
+pub fn alias(factor: &TableFactor) -> Option<TableAlias> {
     match factor {
         TableFactor::Table { alias: Some(alias), .. } | TableFactor::Derived { alias: Some(alias), .. } => {
             Some(alias.clone())

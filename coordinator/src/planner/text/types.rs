@@ -47,6 +47,11 @@ pub fn place(ty: &SqlType) -> Option<Span> {
     Some(Span { line, column, end_line, end_column })
 }
 
+/// The type of a written cast, as it would be at any other place.
+pub fn without_place(ty: &SqlType) -> SqlType {
+    from_sql(ty).map_or_else(|| ty.clone(), |inner| written(&inner, digits(ty), Span::UNKNOWN))
+}
+
 /// Unwraps what [`to_sql`] wrapped.
 pub fn from_sql(ty: &SqlType) -> Option<DataType> {
     match ty {

@@ -1,0 +1,78 @@
+//! One spelling for the expressions of a SELECT, so that those which mean the same are equal: `upper(t.k)` and `UPPER((k))`.
+
+use super::{ttl, using};
+use crate::planner::text::types;
+use datafusion_sql::sqlparser::ast::{
+    Expr, Ident, Select, TableFactor, TableWithJoins, visit_expressions, visit_expressions_mut,
+};
+use std::collections::{HashMap, HashSet};
+use std::ops::ControlFlow;
+
+pub struct Spelling {
+    /// For each column, the tables whose names the SELECT writes in front of it.
+    qualifiers: HashMap<String, HashSet<String>>,
+}
+
+impl Spelling {
+    pub fn new(select: &Select) -> Spelling {
+        let tables: HashSet<String> = select.from.iter().flat_map(tables).collect();
+        let mut qualifiers: HashMap<String, HashSet<String>> = HashMap::new();
+        let mut note = |expr: &Expr| {
+            if let Expr::CompoundIdentifier(parts) = expr
+                && let [table, column, ..] = parts.as_slice()
+                && tables.contains(&table.value)
+            {
+                qualifiers.entry(column.value.clone()).or_default().insert(table.value.clone());
+            }
+            ControlFlow::<()>::Continue(())
+        };
+        let _ = visit_expressions(&select.projection, &mut note);
+        let _ = visit_expressions(&select.group_by, &mut note);
+        let _ = visit_expressions(&select.having, &mut note);
+        Spelling { qualifiers }
+    }
+
+    /// The result is only for comparisons.
+    pub fn of(&self, expr: &Expr) -> Expr {
+        let mut plain = expr.clone();
+        let _ = visit_expressions_mut(&mut plain, |part| {
+            match part {
+                Expr::Nested(inner) => *part = inner.as_ref().clone(),
+                Expr::Identifier(name) => *part = self.column(std::slice::from_ref(name)),
+                Expr::CompoundIdentifier(parts) => *part = self.column(parts),
+                Expr::Function(call) => call.name = Ident::new(call.name.to_string().to_lowercase()).into(),
+                Expr::Cast { data_type, .. } => *data_type = types::without_place(data_type),
+                _ => {}
+            }
+            ControlFlow::<()>::Continue(())
+        });
+        plain
+    }
+
+    /// A column keeps its table's name only where the SELECT names that column in two tables.
+    fn column(&self, parts: &[Ident]) -> Expr {
+        let is_only = |table: &Ident, column: &Ident| {
+            self.qualifiers.get(&column.value).is_some_and(|all| all.len() == 1 && all.contains(&table.value))
+        };
+        let parts = match parts {
+            [table, column, ..] if is_only(table, column) => &parts[1..],
+            _ => parts,
+        };
+        Expr::CompoundIdentifier(parts.iter().map(|part| Ident::new(&part.value)).collect())
+    }
+}
+
+/// The names that can qualify a column.
+fn tables(from: &TableWithJoins) -> Vec<String> {
+    let names = |factor: &TableFactor| match factor {
+        TableFactor::TableFunction { alias, .. }
+        | TableFactor::Function { alias, .. }
+        | TableFactor::UNNEST { alias, .. }
+        | TableFactor::MatchRecognize { alias, .. } => alias.iter().map(|alias| alias.name.value.clone()).collect(),
+        _ => match using::nested(factor) {
+            Some(inner) => tables(inner),
+            None => ttl::alias(factor).into_iter().map(|alias| alias.name.value).collect(),
+        },
+    };
+    std::iter::once(&from.relation).chain(from.joins.iter().map(|join| &join.relation)).flat_map(names).collect()
+}
