@@ -49,13 +49,15 @@ impl Context {
     pub async fn survey(&self, handle: &Handle) -> Result<(Overview, Vec<Finding>), Error> {
         let mut overview = look!(handle, Look::Overview, Seen::Overview)?;
         let (mut findings, now_ms) = (overview.findings.take().unwrap_or_default().findings, now_ms());
-        findings.extend(self.disk().and_then(|disk| cluster::disk(disk.free, disk.total)));
+        let sees_all = handle.caller().jobs.is_empty();
+        let directory = self.rim.data_dir.as_deref().filter(|_| sees_all).and_then(|it| std::path::absolute(it).ok());
+        findings.extend(self.disk().and_then(|disk| cluster::disk(directory.as_deref(), disk.free, disk.total)));
         if let Some(security) = &self.rim.security {
             let own = &security.current.get().credentials;
             findings.extend(cluster::certificate(Subject::COORDINATOR, own.issued_at_ms, own.expires_at_ms, now_ms));
         }
         // The reason may name anything.
-        findings.extend(cluster::refused(&self.calls.refused(), now_ms).filter(|_| handle.caller().jobs.is_empty()));
+        findings.extend(cluster::refused(&self.calls.refused(), now_ms).filter(|_| sees_all));
         Ok((overview, findings))
     }
 

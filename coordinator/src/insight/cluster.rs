@@ -3,6 +3,7 @@
 use super::finding::{Severity, Subject};
 use super::words::{counted, quoted, size, span};
 use ef_proto::wire::generated::control::Finding;
+use std::path::Path;
 
 /// A certificate is renewed at half of its life. One with less than this share left has missed that.
 const LIFE_MIN: f64 = 0.2;
@@ -84,10 +85,12 @@ pub fn refused(refused: &Refused, now_ms: u64) -> Option<Finding> {
     Some(Subject::COORDINATOR.finds(Severity::Warning, "refused", text, mend, &commands))
 }
 
-pub fn disk(free: u64, total: u64) -> Option<Finding> {
+/// `directory`: the data directory, or None for a caller who may not learn paths.
+pub fn disk(directory: Option<&Path>, free: u64, total: u64) -> Option<Finding> {
     (free < FREE_BYTES_MIN && (free as f64) < total as f64 * FREE_SHARE_MIN).then(|| {
+        let path = directory.map_or(String::new(), |directory| format!(" `{}`", directory.display()));
         let text = format!(
-            "The disk of the coordinator's data directory has only {} free. When it is full, all jobs wait.",
+            "The disk of the coordinator's data directory{path} has only {} free. When it is full, all jobs wait.",
             size(free)
         );
         let mend = DISK_MEND;
