@@ -8,6 +8,7 @@ import type { Charts } from "../api/types";
 import { type Known, moment } from "../format";
 import { useSignal } from "../signal";
 import { isDark } from "../theme";
+import { useTurn } from "../turn";
 
 export interface Line {
   name: string;
@@ -29,12 +30,14 @@ interface Props {
 
 export const LINES_MAX = 8;
 
+const HEIGHT = 130;
+
 /** The distances of ticks on an axis of time. Their labels have whole seconds. */
 const TICKS_MS = [
   1, 2, 5, 15, 30, 60, 120, 300, 900, 1800, 3600, 10_800, 21_600, 86_400, 604_800, 2_592_000, 31_536_000,
 ].map((s) => s * 1000);
 
-function options({ lines, show, isTime = true, reaches, height = 130 }: Props, element: HTMLElement): uPlot.Options {
+function options({ lines, show, isTime = true, reaches, height = HEIGHT }: Props, element: HTMLElement): uPlot.Options {
   const style = getComputedStyle(element);
   const colour = (name: string): string => style.getPropertyValue(`--${name}`).trim();
   const axis = {
@@ -88,23 +91,26 @@ export function Chart(props: Props): JSX.Element {
   const [pointed, setPointed] = useState<number | null>(null);
   const dark = useSignal(isDark);
   const hasPoints = lines.some(({ x }) => x.length > 0);
+  const isDrawn = useTurn(hasPoints) && hasPoints;
   useEffect(() => {
     const box = element.current;
-    if (!box) return;
+    if (!box || !isDrawn) return;
     const hooks = { setCursor: [({ cursor, data }: uPlot) => setPointed(data[0][cursor.idx ?? -1] ?? null)] };
     const made = new uPlot({ ...options(props, box), hooks }, [[], ...lines.map(() => [])], box);
-    const observer = new ResizeObserver(() => made.setSize({ width: box.clientWidth, height: made.height }));
+    const observer = new ResizeObserver(() => {
+      if (box.clientWidth !== made.width) made.setSize({ width: box.clientWidth, height: made.height });
+    });
     observer.observe(box);
     plot.current = made;
     return () => {
       observer.disconnect();
       made.destroy();
     };
-  }, [dark, hasPoints, lines.length, isTime]);
+  }, [dark, isDrawn, lines.length, isTime]);
   const ends = lines.map(({ name, x, y }) => [name, x.length, x[0], x.at(-1), y.at(-1)]).join();
   useEffect(() => {
-    if (hasPoints) plot.current?.setData(uPlot.join(lines.map(({ x, y }) => [x, y])));
-  }, [dark, hasPoints, ends, isTime]);
+    if (isDrawn) plot.current?.setData(uPlot.join(lines.map(({ x, y }) => [x, y])));
+  }, [dark, isDrawn, ends, isTime]);
   return (
     <figure class="chart">
       <figcaption>
@@ -116,7 +122,11 @@ export function Chart(props: Props): JSX.Element {
           </span>
         ))}
       </figcaption>
-      {hasPoints ? <div ref={element} aria-hidden="true" /> : <p class="empty">Not measured</p>}
+      {hasPoints ? (
+        <div ref={element} style={{ height: props.height ?? HEIGHT }} aria-hidden="true" />
+      ) : (
+        <p class="empty">Not measured</p>
+      )}
     </figure>
   );
 }

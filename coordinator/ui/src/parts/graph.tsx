@@ -5,6 +5,7 @@ import type { JSX } from "preact";
 import { useMemo } from "preact/hooks";
 import type { GraphEdge, GraphOperator, GraphTask, JobGraph } from "../api/types";
 import { percent, rate } from "../format";
+import { useTurn } from "../turn";
 import { Badge, Meter } from "./bits";
 
 const [WIDTH, HEIGHT] = [296, 62];
@@ -98,7 +99,11 @@ interface Props {
   select: (operator: string) => void;
 }
 
-export function Graph({ graph, selected, select }: Props): JSX.Element {
+export function Graph(props: Props): JSX.Element {
+  return useTurn() ? <Drawn {...props} /> : <div class="graph" style={{ width: WIDTH }} />;
+}
+
+function Drawn({ graph, selected, select }: Props): JSX.Element {
   const shape = JSON.stringify([graph.tasks.map((task) => task.operators), graph.edges]);
   const { width, height, nodes, frames, edges } = useMemo(() => draw(graph), [shape]);
   return (
