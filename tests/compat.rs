@@ -121,18 +121,28 @@ fn added_up(directory: &Path) -> Vec<Object> {
 
 #[test]
 fn state_of_changing_results_goes_on_to_the_tables_of_a_whole_run() {
+    assert_goes_on("changing-results", &["join", "top", "last", "sizes", "windows", "halls"]);
+}
+
+#[test]
+fn state_of_figures_goes_on_to_the_tables_of_a_whole_run() {
+    assert_goes_on("figures", &["windows", "totals", "even", "timed"]);
+}
+
+/// Runs a sample of `released/` to its end with both backends, once with another parallelism.
+fn assert_goes_on(sample: &str, tables: &[&str]) {
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("released");
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
-    unpack(&released.join("changing-results.tar.gz"), work);
-    std::fs::copy(released.join("changing-results.sql"), work.join("job.sql")).expect("writable");
+    unpack(&released.join(format!("{sample}.tar.gz")), work);
+    std::fs::copy(released.join(format!("{sample}.sql")), work.join("job.sql")).expect("writable");
     for (backend, parallelism) in [("memory", "2"), ("rocksdb", "3")] {
         let (out, state) = (format!("out-{backend}"), format!("state-{backend}"));
         let run = Run::new(work, &["run", "job.sql", "--state-dir", &state, "-p", parallelism]);
         let run = run.args(&["--summary-json", "summary.json", "-D", &format!("backend={backend}")]);
         run.args(&["-D", &format!("out={out}")]).done().success();
         assert!(json(&work.join("summary.json"))["restored_epoch"].is_u64(), "{backend}: the job has begun anew");
-        for table in ["join", "top", "last", "sizes", "windows", "halls"] {
+        for table in tables {
             let expected = added_up(&work.join("whole").join(table));
             assert!(!expected.is_empty(), "{table}");
             assert_eq!(added_up(&work.join(&out).join(table)), expected, "{backend}: {table}");
