@@ -23,6 +23,15 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 125m
         exp_samples: [{labels: '{alertname="JobRestarts"}', value: 1}]
+  # The third restart comes while the alert fires for a job that waits.
+  - interval: 1m
+    input_series:
+      - {series: 'edgeflow_job_waiting{name="a", for="failure"}', values: 1x30}
+      - {series: 'edgeflow_job_restarts_total{name="a"}', values: 0x9 3x20}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples: [{labels: '{alertname="JobRestarts"}', value: 1}]
   - interval: 1m
     input_series: [{series: 'edgeflow_job_waiting{name="a", for="workers"}', values: 0x9 1x1 0x47 1x90}]
     promql_expr_test:

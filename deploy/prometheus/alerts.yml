@@ -32,7 +32,8 @@ groups:
             Mend the cause, then submit the job again from its last checkpoint; `efctl why` prints that command.
 
       - alert: JobRestarts
-        expr: increase(edgeflow_job_restarts_total[15m]) > 2 or on (instance, name) edgeflow_job_waiting{for="failure"} == 1
+        # Both sides have the same labels, so that the alert goes on when one takes the place of the other.
+        expr: increase(edgeflow_job_restarts_total[15m]) > 2 or max without (for) (edgeflow_job_waiting{for="failure"}) == 1
         for: 5m
         labels: {severity: critical}
         annotations:
