@@ -44,8 +44,8 @@ groups:
           look: >-
             `efctl why` names the cause. The job's page has it under Failures and logs.
           mend: >-
-            Mend the row where it lies, or give the job a text that skips it: `efctl submit FILE --replace JOB`, or Edit on
-            its page. Restore a deleted bucket from its backup.
+            Mend the row where it lies, or give its table an 'error.table', which keeps such rows: `efctl submit FILE
+            --replace JOB`, or Edit on its page. Restore a deleted bucket from its backup.
 
       - alert: JobWaitsForSlots
         expr: edgeflow_job_waiting{for="workers"} == 1
@@ -137,7 +137,7 @@ groups:
           look: >-
             `efctl why` and the graph on the job's page name the operator.
           mend: >-
-            For a sink or a lookup, look at its server. Else give the job more subtasks: `efctl rescale JOB -p 4`.
+            For a sink or a lookup, look at its server. Else give the job more subtasks; `efctl why` prints that command.
 
       - alert: JobIsSkewed
         expr: edgeflow_finding{kind="skew", severity="warning"}
@@ -148,10 +148,11 @@ groups:
           description: >-
             Most rows have the same key, so one subtask does the work of all. More subtasks for the whole job do not help.
           look: >-
-            `efctl why` names the subtask and the key's columns. Results on the job's page shows rows of its input.
+            `efctl why` names the subtask and the key's columns. Results on the job's page shows rows of its input to the role
+            operator.
           mend: >-
-            Filter the hot key out, or add a column to the key: `efctl submit FILE --replace JOB`. If a sink is slow, give it
-            a parallelism of its own; `efctl why` prints that command.
+            If a sink is slow, give it a parallelism of its own; `efctl why` prints that command. Else add a column to the key,
+            or filter the hot key out if nobody needs its rows: `efctl submit FILE --replace JOB`. Both change the results.
 
       - alert: SourceFallsBehind
         expr: min_over_time(edgeflow_operator_waiting_rows[15m]) > 100000 or min_over_time(edgeflow_operator_waiting_bytes[15m]) > 10e6

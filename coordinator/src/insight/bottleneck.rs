@@ -158,7 +158,7 @@ impl<'a> Loads<'a> {
             1 => ", and a task upstream waits for it.".into(),
             count => format!(", and {count} tasks upstream wait for it."),
         };
-        let finding = if load.is_skewed() && load.hottest.0 == load.index {
+        let mut finding = if load.is_skewed() && load.hottest.0 == load.index {
             let text = format!("{text} Its rows are skewed: {}.", hot_subtask(load));
             let (mut mend, mut commands) = (self.skew_mend(load.task), Vec::new());
             if matches!(op.kind, OperatorKind::Sink(_)) && op.id != load.task.root {
@@ -173,6 +173,9 @@ impl<'a> Loads<'a> {
             let rescale = (wider > op.parallelism).then(|| format!("efctl rescale {} -p {wider}", job.id));
             job.finds(Severity::Warning, "bottleneck", text, mend(op), rescale.as_slice())
         };
+        if !finding.commands.is_empty() {
+            finding.mend += " A rescale waits for a checkpoint, which can take minutes behind a bottleneck.";
+        }
         Some(Finding { operator: op.id.to_string(), ..finding })
     }
 
@@ -218,8 +221,9 @@ impl<'a> Loads<'a> {
     fn skew_mend(&self, task: &Task) -> String {
         match self.key(task) {
             Some(key) => format!(
-                "Rows come by `{key}`, and all rows of one key go to one subtask, so more subtasks do not help. Filter the hot \
-                 key out (often it is NULL or a default), or add a column to the key."
+                "Rows come by `{key}`, and all rows of one key go to one subtask, so more subtasks do not help. Add a column \
+                 to the key, or filter the hot key out (often it is NULL or a default) if nobody needs its rows. Both change \
+                 the results."
             ),
             None => "One partition or file of the input has most of the rows. Spread them more evenly where they are written.".into(),
         }

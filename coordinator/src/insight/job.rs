@@ -69,9 +69,21 @@ fn failed(facts: &Facts<'_>) -> Option<Finding> {
 const STORE_MEND: &str = "Make the state store reachable and writable again; the job then goes on by itself. If its bucket or \
     directory was deleted, restore it from a backup. Without one, create it again and submit the job anew: its old state is gone.";
 
+/// A store that does not answer has lost nothing, so this text says nothing of a new start.
+const STORE_AWAY_MEND: &str =
+    "Start the state store, or mend the way to it. The job keeps its state and goes on by itself.";
+
+fn store_mend(cause: &str) -> &'static str {
+    if cause.contains("Connection refused") { STORE_AWAY_MEND } else { STORE_MEND }
+}
+
+fn is_of_store(cause: &str) -> bool {
+    cause.contains("checkpoint") || cause.contains("state file")
+}
+
 fn failure_mend(cause: &str) -> &'static str {
     match cause {
-        _ if cause.contains("checkpoint") || cause.contains("state file") => STORE_MEND,
+        _ if is_of_store(cause) => STORE_MEND,
         _ if cause.contains("worker `") && (cause.contains("is lost") || cause.contains("restarted")) => {
             "Start the worker again, or another one."
         }
@@ -95,7 +107,9 @@ fn waits(facts: &Facts<'_>, kind: Kind) -> Finding {
             super::cluster::DISK_MEND,
             &["efctl savepoint list", "efctl savepoint dispose ID"],
         ),
-        Kind::Server if reason.contains("state store") => ("waits for a server", STORE_MEND, &["efctl logs JOB"]),
+        Kind::Server if reason.contains("state store") => {
+            ("waits for a server", store_mend(reason), &["efctl logs JOB"])
+        }
         Kind::Server => (
             "waits for a server",
             "Start that server, or mend its address or password in the table; the job then goes on by itself.",
@@ -111,8 +125,8 @@ fn waits(facts: &Facts<'_>, kind: Kind) -> Finding {
             "Start another worker or one with more --slots, end a job that is not needed, or use fewer subtasks.",
             &["efctl get workers", "efctl rescale JOB -p 1"],
         ),
-        Kind::Failure if failure_mend(reason) == STORE_MEND => {
-            ("has failed, and starts again", STORE_MEND, &["efctl events JOB"])
+        Kind::Failure if is_of_store(reason) => {
+            ("has failed, and starts again", store_mend(reason), &["efctl events JOB"])
         }
         Kind::Failure => (
             "has failed, and starts again",
@@ -124,7 +138,7 @@ fn waits(facts: &Facts<'_>, kind: Kind) -> Finding {
             "A barrier waits behind the rows of a slow operator, or a snapshot is slow. Mend the bottleneck first.",
             &["efctl describe job JOB"],
         ),
-        Kind::Checkpoint => ("completes no checkpoint", STORE_MEND, &["efctl get checkpoints JOB"]),
+        Kind::Checkpoint => ("completes no checkpoint", store_mend(reason), &["efctl get checkpoints JOB"]),
         Kind::EventTime => (
             "holds results back",
             "Bring back the silent source or site, or give the table a 'scan.watermark.idle-timeout'.",

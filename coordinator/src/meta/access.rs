@@ -158,7 +158,11 @@ impl Token {
             return Err(unknown_token());
         }
         if self.revoked {
-            return Err(denied(format!("token `{}` has been revoked", self.id)));
+            let holder = match &self.grants {
+                Grants::Call { name, .. } => format!("; it was that of `{name}`"),
+                Grants::Join { .. } => String::new(),
+            };
+            return Err(denied(format!("token `{}` has been revoked{holder}", self.id)));
         }
         if self.expires_at_ms != 0 && self.expires_at_ms <= now_ms {
             return Err(denied(format!("token `{}` has expired; `efctl token create` makes another one", self.id)));

@@ -68,7 +68,10 @@ async fn rescaled(response: &RescaleJobResponse, wait: Wait, session: &mut Sessi
         Ok(if runs || ENDED.contains(&job.state.as_str()) { Break(job) } else { Continue(job) })
     });
     let waited = session.unless_interrupted(format!("the rescaling of job {id} goes on"), done).await?;
-    let job = wait::reached(waited, wait, |job| format!("job {} is {}", wait::named(job), job.state))?;
+    let job = wait::reached(waited, wait, |job| {
+        let cause = if job.state == "RUNNING" { ", and its rescaling still waits for a checkpoint" } else { "" };
+        format!("job {} is {}{cause}", wait::named(job), job.state)
+    })?;
     match job.state.as_str() {
         "RUNNING" => session.line(format_args!("job {} rescaled", wait::named(&job))),
         _ => Err(wait::not_as_wanted(&job)),

@@ -121,7 +121,7 @@ impl Core {
                 None => "is not connected".into(),
                 Some(_) if !matches => format!("is in tier {}, and no table of the job matches its place", hello.tier),
                 Some(_) if self.meta.cordoned.contains(id) => "is cordoned".into(),
-                Some(_) => format!("has {free} of {} slots free", hello.slots),
+                Some(_) => format!("has {free} of {} slots free; all workers together have too few", hello.slots),
             };
             (id.0.clone(), reason)
         });
