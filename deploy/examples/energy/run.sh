@@ -16,8 +16,9 @@ for program in "$efctl" mosquitto python3; do
 done
 work=$(mktemp -d)
 pids=""
+# After SIGTERM a job whose broker has ended first would wait for it.
 # shellcheck disable=SC2086 # several words
-trap 'set +e; kill $pids 2>/dev/null; wait; rm -rf "$work"' EXIT
+trap 'set +e; kill -KILL $pids 2>/dev/null; wait 2>/dev/null; rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
 
 # wait_for WHAT COMMAND…

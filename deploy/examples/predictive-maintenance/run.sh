@@ -27,7 +27,8 @@ work=$(mktemp -d)
 pids=""
 stop_all() {
 	trap - EXIT INT TERM
-	for pid in $pids; do kill "$pid" 2>/dev/null || true; done
+	# After SIGTERM a job whose broker has ended first would wait for it. Nobody needs their state again.
+	for pid in $pids; do kill -KILL "$pid" 2>/dev/null || true; done
 	for pid in $pids; do wait "$pid" 2>/dev/null || true; done
 }
 finish() {
@@ -165,8 +166,7 @@ wait_for "the learning job" 60 grep -q "^ready" "$work/learn.log"
 coordinator=http://$(sed -n 's/^ready grpc=\([^ ]*\).*/\1/p' "$work/learn.log")
 model() { "$efctl" --coordinator "$coordinator" model "$@"; }
 "$efctl" run "$here/sensors.sql" --quiet -D kafka="$kafka" -D mqtt="$mqtt" -D rows=2000000 >"$work/sensors.log" 2>&1 &
-# First, so that the pumps end before their brokers.
-pids="$! $pids"
+pids="$pids $!"
 wait_for "a second version" 120 model pull failure 2 -o "$work/second.onnx"
 try() { model rollout failure "$1" --steps 50%,100% --every 1s --min-rows 500 --guard false_alerts --wait=2min; }
 # Exit code 1: the guards have taken it back.
