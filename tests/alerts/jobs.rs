@@ -154,7 +154,7 @@ fn lost_store_and_deleted_bucket_fire_their_alerts_and_end_with_their_mends() {
 
     store.down();
     watch.fires("JobWaitsForServer", "sums");
-    says(ctl, "sums", &["state store", "reachable"]);
+    says(ctl, "sums", &["Start the state store", "keeps its state"]);
     store.up();
     goes_on();
 
