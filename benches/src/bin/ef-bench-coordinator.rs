@@ -53,6 +53,9 @@ struct Args {
     slots: u32,
     #[arg(long, default_value_t = 0)]
     viewers: usize,
+    /// Measurements without and with viewers take turns so often: the load drifts by more than viewers cost
+    #[arg(long, default_value_t = 1)]
+    rounds: u32,
     #[arg(long)]
     browser: bool,
 }
@@ -116,12 +119,17 @@ async fn bench(args: Args) -> Result<()> {
         tokio::time::sleep(Duration::from_secs(args.seconds)).await;
         anyhow::Ok(((cpu_seconds(pid)? - before) / began.elapsed().as_secs_f64() * 1000.0).round() / 10.0)
     };
-    let alone = core_percent().await?;
-    let mut watched = None;
-    if args.viewers > 0 {
-        let _tabs = viewers(http, args.viewers)?;
-        watched = Some(core_percent().await?);
+    let (mut alone, mut watched) = (Vec::new(), Vec::new());
+    for _ in 0..args.rounds {
+        alone.push(core_percent().await?);
+        if args.viewers > 0 {
+            let _tabs = viewers(http, args.viewers)?;
+            watched.push(core_percent().await?);
+        }
     }
+    let mean =
+        |all: &[f64]| (!all.is_empty()).then(|| (all.iter().sum::<f64>() * 10.0 / all.len() as f64).round() / 10.0);
+    let (alone, watched) = (mean(&alone), mean(&watched));
     if args.browser {
         let scenes = Scenes::find("the page").context("no browser")?;
         scenes.play("scale", serde_json::json!({ "url": format!("http://{http}/") }), |_| {});
