@@ -9,7 +9,8 @@ use std::path::Path;
 const LIFE_MIN: f64 = 0.2;
 
 pub const DISK_MEND: &str = "Make room on the disk of --data-dir; `du` shows what fills it. Move files that are not \
-    EdgeFlow's and finished files of tables elsewhere, or dispose of old savepoints. Delete nothing else in the data directory. Jobs go on by themselves.";
+    EdgeFlow's and finished files of tables elsewhere, or dispose of old savepoints. Delete nothing else in the data \
+    directory. Jobs go on by themselves.";
 
 /// Refused calls are a finding for so long after the last.
 const REFUSED_MS: u64 = 300_000;

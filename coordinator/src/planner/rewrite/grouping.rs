@@ -8,7 +8,7 @@ use crate::planner::text::build::{self, cast, unnamed};
 use crate::planner::text::error::PlannerError;
 use crate::planner::text::token::unsupported;
 use datafusion_sql::sqlparser::ast::{
-    Distinct, Expr, Function, FunctionArg, FunctionArguments, GroupByExpr, Ident, Select, SelectItem, SetExpr,
+    Distinct, Expr, Function, FunctionArg, FunctionArguments, GroupByExpr, Ident, Query, Select, SelectItem, SetExpr,
     SetOperator, SetQuantifier, Spanned, Value, VisitMut, VisitorMut,
 };
 use std::collections::HashSet;
@@ -59,7 +59,7 @@ pub fn expand(body: &mut SetExpr) -> Result<(), PlannerError> {
     }
     let spelling = Spelling::new(select);
     let all: HashSet<Expr> = sets.iter().flatten().map(|expr| spelling.of(expr)).collect();
-    let mut selects = sets.iter().map(|set| of_set(select, set, &all, &spelling));
+    let mut selects = sets.iter().map(|set| of_set(select, set, &sets, &all, &spelling));
     let Some(first) = selects.next() else { return Ok(()) };
     let union = |left: SetExpr, right: SetExpr| SetExpr::SetOperation {
         op: SetOperator::Union,
@@ -71,7 +71,7 @@ pub fn expand(body: &mut SetExpr) -> Result<(), PlannerError> {
     Ok(())
 }
 
-fn of_set(select: &Select, set: &Set, all: &HashSet<Expr>, spelling: &Spelling) -> SetExpr {
+fn of_set(select: &Select, set: &Set, sets: &[Set], all: &HashSet<Expr>, spelling: &Spelling) -> SetExpr {
     let mut select = select.clone();
     select.group_by = GroupByExpr::Expressions(set.clone(), vec![]);
     // A column keeps its name where it is NULL.
@@ -89,7 +89,8 @@ fn of_set(select: &Select, set: &Set, all: &HashSet<Expr>, spelling: &Spelling) 
         }
     }
     let grouped = set.iter().map(|expr| spelling.of(expr)).collect();
-    let mut nulls = Nulls { spelling, all, grouped, within: 0, aggregates: false };
+    let written = sets.iter().flatten().filter(|expr| !set.contains(expr)).collect();
+    let mut nulls = Nulls { spelling, all, grouped, written, subqueries: 0, within: 0, aggregates: false };
     let _ = select.projection.visit(&mut nulls);
     let _ = select.having.visit(&mut nulls);
     if set.is_empty() && !nulls.aggregates {
@@ -105,6 +106,9 @@ struct Nulls<'a> {
     /// The expressions of all sets and those of this one, in that spelling.
     all: &'a HashSet<Expr>,
     grouped: HashSet<Expr>,
+    /// Those of other sets as they are written. A subquery has tables of its own, for which the spelling does not hold.
+    written: HashSet<&'a Expr>,
+    subqueries: usize,
     /// The depth of the visitor in an expression that stays as it is.
     within: usize,
     aggregates: bool,
@@ -112,6 +116,16 @@ struct Nulls<'a> {
 
 impl VisitorMut for Nulls<'_> {
     type Break = ();
+
+    fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<()> {
+        self.subqueries += 1;
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<()> {
+        self.subqueries -= 1;
+        ControlFlow::Continue(())
+    }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         match keeps_arguments(expr) {
@@ -134,6 +148,9 @@ impl VisitorMut for Nulls<'_> {
 
 impl Nulls<'_> {
     fn is_missing(&self, expr: &Expr) -> bool {
+        if self.subqueries > 0 {
+            return self.written.contains(expr);
+        }
         let expr = self.spelling.of(expr);
         self.all.contains(&expr) && !self.grouped.contains(&expr)
     }

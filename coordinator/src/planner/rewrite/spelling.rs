@@ -3,7 +3,8 @@
 use super::{ttl, using};
 use crate::planner::text::types;
 use datafusion_sql::sqlparser::ast::{
-    Expr, Ident, Select, TableFactor, TableWithJoins, visit_expressions, visit_expressions_mut,
+    Expr, Ident, JoinConstraint, JoinOperator, Select, TableFactor, TableWithJoins, visit_expressions,
+    visit_expressions_mut,
 };
 use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
@@ -15,7 +16,8 @@ pub struct Spelling {
 
 impl Spelling {
     pub fn new(select: &Select) -> Spelling {
-        let tables: HashSet<String> = select.from.iter().flat_map(tables).collect();
+        let trees = select.from.iter().filter(|tree| !merges_columns(tree));
+        let tables: HashSet<String> = trees.flat_map(tables).collect();
         let mut qualifiers: HashMap<String, HashSet<String>> = HashMap::new();
         let mut note = |expr: &Expr| {
             if let Expr::CompoundIdentifier(parts) = expr
@@ -75,4 +77,17 @@ fn tables(from: &TableWithJoins) -> Vec<String> {
         },
     };
     std::iter::once(&from.relation).chain(from.joins.iter().map(|join| &join.relation)).flat_map(names).collect()
+}
+
+/// After an outer join with USING or NATURAL, `k` and `b.k` may be different columns.
+fn merges_columns(tree: &TableWithJoins) -> bool {
+    use JoinOperator::{FullOuter, Left, LeftOuter, Right, RightOuter};
+    let merges = |operator: &JoinOperator| match operator {
+        Left(on) | LeftOuter(on) | Right(on) | RightOuter(on) | FullOuter(on) => {
+            matches!(on, JoinConstraint::Using(_) | JoinConstraint::Natural)
+        }
+        _ => false,
+    };
+    let has = |factor: &TableFactor| using::nested(factor).is_some_and(merges_columns);
+    has(&tree.relation) || tree.joins.iter().any(|join| merges(&join.join_operator) || has(&join.relation))
 }
