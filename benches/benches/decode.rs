@@ -1,4 +1,4 @@
-//! Bytes to columns and back: JSON (a sensor's reading, an auction event), CSV, and the formats of messages.
+//! Benchmarks of decoding and encoding: JSON (sensor readings, auction events), CSV, and the message formats.
 
 use arrow_array::RecordBatch;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
@@ -20,7 +20,8 @@ const ROWS: u64 = 100_000;
 /// Decodes all of `input`; panics at a bad row.
 fn decode(decoder: &mut dyn Decoder, input: &[u8]) -> usize {
     let head = Head { bytes: &input[..input.len().min(HEAD_BYTES)], whole: input.len() <= HEAD_BYTES, last: true };
-    let form = decoder.examine(head).expect("rows of the schema").expect("a last head tells");
+    let form =
+        decoder.examine(head).expect("rows of the schema").expect("the format is detected at the end of the input");
     decoder.begin(&Arc::new(form), Resumed::default());
     let (mut at, mut rows) = (0, 0);
     loop {
@@ -42,7 +43,7 @@ fn encode(format: &Format, schema: &Schema, batches: &[RecordBatch], out: &mut V
     batches.iter().try_for_each(|batch| encoder.encode(batch, out)).expect("rows of the schema");
 }
 
-/// Rows as messages, and where each ends.
+/// Encodes each row as a message. Returns the bytes and the end offset of each message.
 fn messages(format: &Format, schema: &Schema, batches: &[RecordBatch]) -> (Vec<u8>, Vec<usize>) {
     let mut encoder = encoder(format, schema, false).expect("a format with an encoder");
     let (mut out, mut ends) = (Vec::new(), Vec::new());
@@ -64,7 +65,7 @@ fn decode_messages(decoder: &mut dyn Decoder, (bytes, ends): &(Vec<u8>, Vec<usiz
     rows
 }
 
-/// The sensor's reading as a message.
+/// The Protobuf format of a sensor reading.
 fn reading(folder: &std::path::Path) -> Format {
     let source = "syntax = \"proto3\"; import \"google/protobuf/timestamp.proto\"; message Reading { string device_id = 1; \
                   google.protobuf.Timestamp ts = 2; double temperature = 3; double vibration = 4; double pressure = 5; }";
@@ -72,7 +73,8 @@ fn reading(folder: &std::path::Path) -> Format {
     let mut compiler = protox::Compiler::new([folder]).expect("a folder");
     compiler.include_imports(true).open_file("reading.proto").expect("a message");
     let message = "Reading".to_string();
-    let descriptor = protobuf::prune(&compiler.encode_file_descriptor_set(), &message).expect("it is there");
+    let descriptor = protobuf::prune(&compiler.encode_file_descriptor_set(), &message)
+        .expect("the message is in the descriptor set");
     let (on_error, null_string) = (OnError::Fail, String::new());
     Format::Protobuf(Protobuf { on_error, message, descriptor, read_defaults: false, null_string })
 }
@@ -84,7 +86,7 @@ fn benches(c: &mut Criterion) {
     let source = |query: &str| -> Source {
         Stage::source(&sql::sensor(&path.to_string_lossy(), query).expect("a query of the workload")).0
     };
-    // Every column, and the three that the windows read.
+    // One source with all columns, and one with only the three that the window query reads.
     let (all, pruned) = (source("filter"), source("tumble"));
     let readings = deliver(&all);
     let (auctions, _) = Stage::source(&sql::nexmark(ROWS, "q0").expect("a query of the workload"));

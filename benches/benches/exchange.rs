@@ -1,4 +1,4 @@
-//! Rows on their way between two tasks of one process: split by key, sent over a channel, and both.
+//! Benchmarks of the exchange between two tasks of one process: partitioning by key, sending over a channel, and both.
 
 use arrow_array::RecordBatch;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
@@ -12,7 +12,7 @@ use std::time::Duration;
 const ROWS: u64 = 300_000;
 const TARGETS: usize = 4;
 
-/// Takes what comes until every channel has ended.
+/// Receives until every channel has ended. Returns the number of rows.
 fn drain(gate: &Gate<()>, channels: usize) -> usize {
     let (mut open, mut rows) = (channels, 0);
     while open > 0 {
@@ -25,7 +25,7 @@ fn drain(gate: &Gate<()>, channels: usize) -> usize {
     rows
 }
 
-/// One thread sends what `send` makes of every batch, another receives it.
+/// Calls `send` for every batch on one thread and receives the output on another.
 fn travel(batches: &[RecordBatch], channels: usize, mut send: impl FnMut(&RecordBatch, &Gate<()>) + Send) -> usize {
     let gate = gate::<()>(channels, CHANNEL_CREDIT_BYTES);
     std::thread::scope(|scope| {

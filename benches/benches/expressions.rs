@@ -67,11 +67,12 @@ fn benches(c: &mut Criterion) {
     own_functions(c, &path);
 }
 
-/// Functions of the Rust project beside the same ones built in. `make -C deploy/functions/rust functions.wasm` makes the module.
+/// Compares user-defined functions written in Rust with the equivalent built-in ones. `make -C deploy/functions/rust
+/// functions.wasm` builds the module.
 fn own_functions(c: &mut Criterion, path: &str) {
     let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/functions/rust/functions.wasm");
     if !module.exists() {
-        eprintln!("{} is missing: no functions of one's own", module.display());
+        eprintln!("{} is missing: skipping user-defined functions", module.display());
         return;
     }
     let module = module.to_string_lossy();

@@ -1,4 +1,4 @@
-//! Keyed state: RocksDB by batches as operators use it, and the entries of a checkpoint of memory state.
+//! Benchmarks of keyed state: batched RocksDB access as operators do it, and checkpointing of in-memory state.
 
 use criterion::{Criterion, SamplingMode, Throughput, criterion_group, criterion_main};
 use ef_benches::stage::store;
@@ -8,10 +8,10 @@ use ef_worker::state::Store;
 use std::time::Duration;
 
 const KEYS: u64 = 100_000;
-/// Looked up at once: the new keys of a batch.
+/// Keys per batched lookup: the new keys of one record batch.
 const LOOKUPS: usize = 8192;
 
-/// Keys of a BIGINT column as operators lay them out, sorted.
+/// Sorted keys of a BIGINT column, encoded as operators encode them.
 fn keys() -> Vec<Vec<u8>> {
     let key = |k: u64| [&key_group(hash_u64(k), 128).to_be_bytes()[..], &[1], &k.to_be_bytes()].concat();
     let mut keys: Vec<Vec<u8>> = (0..KEYS).map(key).collect();
@@ -36,7 +36,7 @@ fn benches(c: &mut Criterion) {
     group.sampling_mode(SamplingMode::Flat);
     group.throughput(Throughput::Elements(KEYS));
     group.bench_function("rocksdb/put", |b| b.iter(|| put(rocks.as_mut(), &keys)));
-    // Every 12th key, so that one look-up of a batch covers the whole database, as a batch's keys do.
+    // Take every 12th key, so that each batched lookup spans the whole database, as the keys of a real batch do.
     let step = KEYS as usize / LOOKUPS;
     let rounds: Vec<Vec<&[u8]>> =
         (0..step).map(|from| keys.iter().skip(from).step_by(step).map(Vec::as_slice).collect()).collect();

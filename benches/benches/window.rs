@@ -1,5 +1,5 @@
-//! The keyed operators: windows over a stream of sensor rows, from the first row to the end of time, and grouped
-//! aggregation in its steady state.
+//! Benchmarks of keyed operators: windows over a stream of sensor rows, from the first row to the final watermark, and
+//! group aggregation in its steady state.
 
 use arrow_array::RecordBatch;
 use criterion::{Criterion, SamplingMode, Throughput, criterion_group, criterion_main};
@@ -35,23 +35,23 @@ fn windows(c: &mut Criterion) {
     group.finish();
 }
 
-/// The next [`BATCHES`] of `rows`, which go round.
+/// Feeds the next [`BATCHES`] batches of `rows` to the operator, wrapping around at the end.
 fn feed(operator: &mut dyn Operator, rows: &[RecordBatch], next: &mut usize, store: &mut dyn Store) -> usize {
     let mut out = Count::default();
     for _ in 0..BATCHES {
         let batch = rows[*next % rows.len()].clone();
         *next += 1;
-        operator.on_batch(0, batch, &mut scope(&mut out, store)).expect("state in reach");
+        operator.on_batch(0, batch, &mut scope(&mut out, store)).expect("the state is accessible");
     }
     out.0
 }
 
-/// What happens between two stretches of rows.
+/// The action between two runs of batches.
 #[derive(Clone, Copy)]
 enum Between {
     Nothing,
     Checkpoint,
-    /// Memory is short: all tables go to disk, and every key is looked up again.
+    /// Simulates memory pressure: all hash tables are spilled to disk, so every key is looked up again.
     Spill,
 }
 

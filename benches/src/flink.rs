@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// `variables`: what `${NAME}` in the file stands for. The start of Flink is not in the figures.
+/// Runs the SQL file in Flink. `variables` are the values of `${NAME}` in the file. The result excludes Flink's startup.
 pub fn run(sql: &Path, variables: &[(&str, String)]) -> Result<Figures> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("flink/run.sh");
     let mut command = Command::new("sh");
@@ -19,7 +19,7 @@ pub fn run(sql: &Path, variables: &[(&str, String)]) -> Result<Figures> {
         .filter_map(|pair| pair.split_once('='))
         .filter_map(|(name, value)| Some((name, value.parse().ok()?)))
         .collect();
-    let of = |name: &str| figures.get(name).copied().with_context(|| format!("Flink says no {name}: {said}"));
+    let of = |name: &str| figures.get(name).copied().with_context(|| format!("Flink's output has no {name}: {said}"));
     let (rows, rss_mb) = (of("rows")? as u64, of("peak_rss_mb")? as u64);
     Ok(Figures { rows, cpu: of("cpu_s")?, elapsed: of("wall_s")?, rss_mb })
 }

@@ -1,5 +1,5 @@
-//! What an idle site costs on its link: a cloud and a site on two hosts of their own, over TLS, with a job whose tables are
-//! silent. The bytes are those of the site's host, with the heads of TLS, TCP and IP. Needs root.
+//! Measures the network traffic of an idle site: a cloud and a site on two separate hosts, over TLS, with a job that
+//! gets no input. The bytes are counted on the site's host and include TLS, TCP and IP headers. Needs root.
 
 use crate::serve::program;
 use anyhow::{Context, Result, anyhow, ensure};
@@ -11,11 +11,12 @@ use std::path::Path;
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(120);
-/// The first checkpoints, and the rest of the handshakes.
+/// Time for the first checkpoints and the remaining handshakes to finish.
 const SETTLES: Duration = Duration::from_secs(60);
 const MONTH_SECONDS: f64 = 30.0 * 86_400.0;
 
-/// Bytes on the link in so many seconds. `outputs`: tables in the cloud that the site's job writes; 0: there is no job.
+/// Returns the bytes that cross the link in `seconds`. `outputs` is the number of cloud tables that the site's job
+/// writes; 0 means no job.
 pub fn measure(scratch: &Path, outputs: usize, seconds: u64) -> Result<u64> {
     let net = Net::new(2).map_err(|lack| anyhow!(lack))?;
     let [cloud, site] = [0, 1].map(|host| net.host(host));
@@ -69,7 +70,7 @@ fn serve(host: &Host, home: &Path, flags: &[&str]) -> Result<Process> {
     Ok(process)
 }
 
-/// Reads a directory at the site in which no file ever appears.
+/// SQL of a job that watches a directory at the site in which no file ever appears.
 fn silent_job(input: &Path, outputs: usize) -> Result<String> {
     let mut sql = format!(
         "CREATE TABLE readings (pump STRING, ts TIMESTAMP(3), v DOUBLE, WATERMARK FOR ts AS ts - INTERVAL '5' SECOND)
@@ -87,12 +88,12 @@ fn silent_job(input: &Path, outputs: usize) -> Result<String> {
     Ok(sql)
 }
 
-/// Both directions, as the host's IP layer counts them. Its interface would also count the questions of Ethernet for addresses.
+/// Bytes sent and received, as counted by the host's IP layer. The interface counters would also include ARP traffic.
 fn passed(host: &Host) -> Result<u64> {
     let shown = host.command(Path::new("cat")).arg("/proc/net/netstat").output()?;
     let text = String::from_utf8(shown.stdout)?;
     let mut lines = text.lines().filter_map(|line| line.strip_prefix("IpExt:"));
-    let (names, numbers) = lines.next().zip(lines.next()).context("the kernel counts no bytes of IP")?;
+    let (names, numbers) = lines.next().zip(lines.next()).context("the kernel has no IP byte counters")?;
     let of = |name: &str| {
         let number = names.split_whitespace().zip(numbers.split_whitespace()).find(|(of, _)| *of == name);
         anyhow::Ok(number.with_context(|| format!("the kernel does not count {name}"))?.1.parse::<u64>()?)

@@ -1,7 +1,7 @@
-//! eKuiper with the query of [`crate::sql::pump`], from MQTT to MQTT. It listens on loopback only.
+//! Runs eKuiper with the query of [`crate::sql::pump`], from MQTT to MQTT. It listens on loopback only.
 //!
-//! It gets its cheapest settings: windows are aggregated incrementally, and there are no checkpoints, so that it acknowledges
-//! messages that are on no disk.
+//! It uses its cheapest settings: windows are aggregated incrementally and checkpoints are off, so it acknowledges
+//! messages that are not on disk.
 
 use crate::mqtt::free_port;
 use anyhow::{Context, Result, ensure};
@@ -24,7 +24,7 @@ pub struct Kuiper {
 }
 
 impl Kuiper {
-    /// `built` has `kuiperd` and `etc`, as the source tree has after a build. Both are copied to `home`.
+    /// Starts eKuiper. `built` contains `kuiperd` and `etc`, like its source tree after a build; both are copied to `home`.
     pub fn start(built: &Path, home: &Path, broker_port: u16) -> Result<Kuiper> {
         for folder in ["bin", "data", "log", "plugins"] {
             std::fs::create_dir_all(home.join(folder))?;
@@ -73,7 +73,7 @@ impl Kuiper {
         Ok(kuiper)
     }
 
-    /// Messages that the rule has read, and rows that it has written.
+    /// Returns how many messages the rule has read and how many rows it has written.
     pub fn rows(&self) -> Result<(u64, u64)> {
         let status: Value = serde_json::from_str(&self.ask("GET /rules/pump/status", &Value::Null)?)?;
         let total = |kind: &str| {
@@ -84,7 +84,7 @@ impl Kuiper {
         Ok((total("source_")?, total("sink_")?))
     }
 
-    /// The body of a successful answer.
+    /// Sends an HTTP request to eKuiper and returns the body of a successful response.
     fn ask(&self, request: &str, body: &Value) -> Result<String> {
         let (mut stream, body, mut answer) =
             (TcpStream::connect(("127.0.0.1", self.port))?, body.to_string(), String::new());

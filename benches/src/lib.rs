@@ -1,5 +1,5 @@
-//! What the benches share: a sensor file, the SQL of each query, single operators of a planned job,
-//! both ends of MQTT, other engines, processes with sites, and what a process uses.
+//! Code shared by the benchmarks: the sensor file, the SQL of each query, single operators of a planned job, MQTT
+//! broker and publisher, other engines, cloud and site processes, and process resource usage.
 
 pub mod flink;
 pub mod idle;

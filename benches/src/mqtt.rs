@@ -1,4 +1,5 @@
-//! MQTT 5 with QoS 1 for the benches: a broker for one subscriber, which costs next to nothing; and Mosquitto with a publisher.
+//! MQTT 5 with QoS 1 for the benchmarks: a minimal broker for one subscriber that uses almost no CPU, and Mosquitto
+//! with a publisher.
 
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
@@ -13,16 +14,17 @@ use std::time::{Duration, Instant};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The pause of a paced sender: so short that messages come in twos and threes, as from many devices.
+/// Sleep time of a rate-limited sender. It is so short that messages arrive two or three at a time, as they would from
+/// many devices.
 const TICK: Duration = Duration::from_micros(50);
 
-/// Appends the PUBLISH with this number and packet id.
+/// Callback that appends a PUBLISH packet to a buffer, given the message number and the packet id.
 pub type Message<'a> = &'a mut dyn FnMut(&mut Vec<u8>, u64, u16);
 
 /// The broker's end of a connection whose client has subscribed.
 pub struct Subscriber {
     stream: TcpStream,
-    /// The client's receive maximum.
+    /// The client's Receive Maximum: how many messages may be unacknowledged.
     window: u64,
 }
 
@@ -33,7 +35,8 @@ impl Subscriber {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(PATIENCE))?;
         let connect = packet(&mut stream)?;
-        // Behind protocol name, version, flags, keep alive, length of properties: session expiry, then receive maximum.
+        // Skip protocol name, version, flags, keep-alive and properties length. The properties are session expiry, then
+        // Receive Maximum.
         let at = connect.iter().skip(16).position(|id| *id == 33).context("no receive maximum")? + 16;
         let window = u64::from(u16::from_be_bytes([connect[at + 1], connect[at + 2]]));
         stream.write_all(&[0x20, 3, 0, 0, 0])?;
@@ -42,7 +45,7 @@ impl Subscriber {
         Ok(Subscriber { stream, window })
     }
 
-    /// Returns when all messages are acknowledged. Without `per_second` they are a backlog.
+    /// Sends messages and returns when all are acknowledged. Without `per_second` they are sent as fast as possible.
     pub fn send(&mut self, messages: u64, per_second: Option<u64>, message: Message) -> Result<()> {
         let (started, mut sent, mut taken) = (Instant::now(), 0, 0);
         let (mut out, mut input, mut held) = (Vec::new(), vec![0; 256 << 10], 0);
@@ -78,20 +81,20 @@ impl Subscriber {
         Ok(())
     }
 
-    /// The last word is the client's.
+    /// Waits until the client closes the connection.
     pub fn wait_for_end(mut self) -> Result<()> {
         Ok(std::io::copy(&mut self.stream, &mut std::io::sink()).map(drop)?)
     }
 }
 
-/// A Mosquitto on loopback that drops no message.
+/// A Mosquitto broker on loopback, configured to drop no messages.
 pub struct Mosquitto {
     pub port: u16,
     _process: Process,
 }
 
 impl Mosquitto {
-    /// `inflight`: the messages under way to a client of MQTT 3.1.1.
+    /// `inflight` is the maximum number of in-flight messages to an MQTT 3.1.1 client.
     pub fn start(directory: &Path, inflight: u16) -> Result<Mosquitto> {
         let (port, file) = (free_port()?, directory.join("mosquitto.conf"));
         let limits = format!("max_queued_messages 10000000\nmax_inflight_messages {inflight}");
@@ -104,7 +107,7 @@ impl Mosquitto {
         Ok(Mosquitto { port, _process: process })
     }
 
-    /// Publishes at an even pace, and returns when the broker has taken all.
+    /// Publishes at a constant rate and returns when the broker has received all messages.
     pub fn publish(&self, messages: u64, per_second: u64, message: Message) -> Result<()> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
         stream.set_nodelay(true)?;
@@ -155,7 +158,7 @@ fn pkid(number: u64) -> u16 {
     (number % 65_535) as u16 + 1
 }
 
-/// The body of the next packet.
+/// Reads the next packet and returns its body.
 fn packet(stream: &mut TcpStream) -> Result<Vec<u8>> {
     let mut head = [0; 2];
     stream.read_exact(&mut head)?;

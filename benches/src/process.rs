@@ -1,24 +1,24 @@
-//! What a process uses, as the kernel counts it, and where it runs.
+//! Resource usage of a process as reported by the kernel, and CPU pinning.
 
 use anyhow::{Context, Result, ensure};
 use std::process::Child;
 use std::time::Instant;
 
-/// What a job took.
+/// The resources that a finished job has used.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Figures {
     pub rows: u64,
-    /// Seconds.
+    /// CPU time in seconds.
     pub cpu: f64,
     pub elapsed: f64,
     pub rss_mb: u64,
 }
 
-/// Waits for a process that has just been started, and must end well.
+/// Waits for a process that was just started and returns its resource usage. Fails unless it exits successfully.
 #[expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 pub fn wait(child: Child) -> Result<Figures> {
     let (started, mut status, pid) = (Instant::now(), 0, child.id() as i32);
-    // SAFETY: our own child, which nobody else waits for; both places live until the call returns.
+    // SAFETY: this is our own child and nothing else waits for it; both out-pointers are valid until the call returns.
     let (waited, usage) = unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();
         (libc::wait4(pid, &mut status, 0, &mut usage), usage)
@@ -34,7 +34,7 @@ pub fn wait(child: Child) -> Result<Figures> {
     })
 }
 
-/// User and system time.
+/// User plus system CPU time of a process.
 pub fn cpu_seconds(pid: u32) -> Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let after = stat.rsplit_once(')').context("no command in stat")?.1;
@@ -54,19 +54,19 @@ fn memory_mb(pid: u32, field: &str) -> Result<u64> {
     Ok(number(&std::fs::read_to_string(format!("/proc/{pid}/status"))?, field)? / 1024)
 }
 
-/// The highest figures of a process in several samples.
+/// The maximum memory use and thread count of a process over several samples.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Memory {
     pub resident_bytes: u64,
-    /// The kernel's own peak, which includes the start.
+    /// The peak recorded by the kernel (VmHWM), which includes startup.
     pub peak_bytes: u64,
-    /// Heap, stacks and changed pages of the program.
+    /// Heap, stacks and modified pages of the binary (RssAnon).
     pub anonymous_bytes: u64,
     pub threads: u64,
 }
 
 impl Memory {
-    /// Err: the process has ended.
+    /// Takes one sample. Fails if the process has exited.
     pub fn sample(&mut self, pid: u32) -> Result<()> {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
         self.resident_bytes = self.resident_bytes.max(number(&status, "VmRSS:")? * 1024);
@@ -82,9 +82,9 @@ fn number(status: &str, field: &str) -> Result<u64> {
     Ok(line.trim().trim_end_matches(" kB").parse()?)
 }
 
-/// Keeps this thread, and those that it starts, on one core.
+/// Pins this thread, and the threads that it starts later, to one core.
 pub fn pin(core: usize) {
-    // SAFETY: a mask of our own for this process.
+    // SAFETY: the mask is a local value, and the call only affects this process.
     unsafe {
         let mut cores: libc::cpu_set_t = std::mem::zeroed();
         libc::CPU_SET(core, &mut cores);

@@ -1,5 +1,5 @@
-//! A deterministic sensor file (NDJSON, about 94 bytes a row): event time advances 1 ms a row, arrival is out of order
-//! by less than 2 s, 1000 devices, temperatures of which 90 % lie in [0, 100].
+//! Generates a deterministic sensor file (NDJSON, about 94 bytes per row). Event time advances 1 ms per row, rows are
+//! out of order by less than 2 s, there are 1000 devices, and 90 % of the temperatures are in `[0, 100]`.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 /// Row `i` has an event time of at least `BASE_MS + i`.
 pub const BASE_MS: i64 = 1_700_000_000_000;
 
-/// Makes `<folder>/sensor-<rows>.ndjson` unless it is there, and returns its path.
+/// Creates `<folder>/sensor-<rows>.ndjson` unless it exists, and returns its path.
 pub fn file(folder: &Path, rows: u64) -> std::io::Result<PathBuf> {
     std::fs::create_dir_all(folder)?;
     let path = folder.join(format!("sensor-{rows}.ndjson"));
@@ -29,7 +29,7 @@ pub fn file(folder: &Path, rows: u64) -> std::io::Result<PathBuf> {
     Ok(path)
 }
 
-/// The measured fields of a row.
+/// Random measurement fields of a row, as JSON.
 fn values(rng: &mut SmallRng) -> String {
     // A sum of uniforms is near enough to a normal distribution of mean 50 and deviation 30.
     let bell: i32 = (0..4).map(|_| rng.random_range(-260..=260)).sum();
@@ -39,17 +39,17 @@ fn values(rng: &mut SmallRng) -> String {
     format!(r#""temperature":{temperature:?},"vibration":{vibration:?},"pressure":{pressure:?}"#)
 }
 
-/// The same rows as MQTT messages of 100 devices, in the order of time. All but the time is formatted beforehand, so that
-/// the publisher is faster than any engine.
+/// Generates sensor rows as MQTT messages from 100 devices, in timestamp order. Everything but the timestamp is
+/// formatted in advance, so that the publisher is faster than any engine.
 pub struct Messages {
-    /// Topic, and the payload before and after the time.
+    /// The topic, and the parts of the payload before and after the timestamp.
     parts: Vec<(String, String, String)>,
     per_second: u64,
     payload: Vec<u8>,
 }
 
 impl Messages {
-    /// `per_second`: messages in a second of event time.
+    /// `per_second` is the number of messages per second of event time.
     pub fn new(per_second: u64) -> Messages {
         let mut rng = SmallRng::seed_from_u64(42);
         let part = |_| {
@@ -65,7 +65,7 @@ impl Messages {
         let (topic, front, back) = &self.parts[number as usize % self.parts.len()];
         let ts = BASE_MS + (number * 1_000 / self.per_second) as i64;
         self.payload.clear();
-        write!(self.payload, "{front}{ts}{back}").expect("memory takes all bytes");
+        write!(self.payload, "{front}{ts}{back}").expect("writing to a Vec cannot fail");
         crate::mqtt::publish(out, topic, pkid, &self.payload);
     }
 }

@@ -1,4 +1,4 @@
-//! Clouds and sites: processes of `efctl serve`, and jobs for them.
+//! Starts `efctl serve` processes as clouds and sites, and submits jobs to them.
 
 use anyhow::{Context, Result, bail};
 use ef_tests::process::Process;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// A started `efctl serve` with its data in `directory`, and its address.
+/// Starts `efctl serve` with its data in `directory`. Returns the process and its address.
 pub fn serve(directory: &Path, name: &str, flags: &[&str]) -> Result<(Process, String)> {
     let mut command = efctl()?;
     command.args([
@@ -39,7 +39,7 @@ fn efctl() -> Result<Command> {
     Ok(Command::new(program()?))
 }
 
-/// The `efctl` that was built with this bench.
+/// Path of the `efctl` that was built with this benchmark.
 pub fn program() -> Result<PathBuf> {
     Ok(std::env::current_exe()?.with_file_name("efctl"))
 }

@@ -5,12 +5,13 @@ pub fn files(path: &str) -> String {
     format!("'connector' = 'filesystem', 'path' = '{path}', 'format' = 'json'")
 }
 
-/// The options of a table of JSON messages at a broker on this machine.
+/// The options of an MQTT table of JSON messages, with the broker on this machine.
 pub fn topic(port: u16, topic: &str) -> String {
     format!("'connector' = 'mqtt', 'url' = 'mqtt://127.0.0.1:{port}', 'topic' = '{topic}', 'format' = 'json'")
 }
 
-/// Filter and 5 s windows for each device, between tables with these options. `third`: the aggregate beside COUNT and AVG.
+/// SQL that filters and aggregates 5 s windows per device, between tables with the given options. `third` is the
+/// aggregate function used in addition to COUNT and AVG.
 pub fn pump(source: &str, third: &str, sink: &str) -> String {
     format!(
         "{}
@@ -30,13 +31,13 @@ fn sensor_table(options: &str) -> String {
     )
 }
 
-/// `select` from the sensor table over a file; `columns` are those of its result.
+/// SQL that runs `select` on the sensor table, read from a file. `columns` are the result's columns.
 pub fn over_sensor(path: &str, columns: &str, select: &str) -> String {
     let source = sensor_table(&files(path));
     format!("{source}\nCREATE TABLE result ({columns}) WITH ('connector' = 'blackhole');\nINSERT INTO result {select};")
 }
 
-/// The sensor table over a file, and one query of `filter`, `tumble`, `hop`, `session`.
+/// SQL of one query on the sensor file: `filter`, `tumble`, `hop` or `session`.
 pub fn sensor(path: &str, query: &str) -> Option<String> {
     let windowed = |window: &str| {
         let columns = "device_id STRING, window_start TIMESTAMP_LTZ(3), n BIGINT, mean DOUBLE, sd DOUBLE";
@@ -70,7 +71,7 @@ pub fn keys(rows: u64, keys: u64) -> String {
     )
 }
 
-/// Two inputs of `rows` rows each, joined by one of `keys` keys.
+/// SQL that joins two inputs of `rows` rows each, with `keys` distinct join keys.
 pub fn join(rows: u64, keys: u64) -> String {
     let input = |name: &str, seed: u32| {
         format!(
@@ -86,7 +87,7 @@ pub fn join(rows: u64, keys: u64) -> String {
     )
 }
 
-/// A query of the auction model from its generator.
+/// SQL of a Nexmark query that reads from the Nexmark generator.
 pub fn nexmark(events: u64, query: &str) -> Option<String> {
     let source = format!(
         "CREATE TABLE events (

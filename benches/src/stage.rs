@@ -1,5 +1,5 @@
-//! One operator of a planned job, out of its task: the rows that reach it, and calls as the task makes them. So that
-//! a micro bench measures the code that runs, over the rows that it gets.
+//! Runs one operator of a planned job outside its task, with its real input rows and the calls that a task would make,
+//! so that a microbenchmark measures the production code on realistic data.
 
 use arrow_array::RecordBatch;
 use arrow_array::cast::AsArray;
@@ -19,7 +19,7 @@ use ef_worker::state::{Store, Stores};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Batches that an operator has emitted.
+/// Collects the batches that an operator emits.
 #[derive(Default)]
 pub struct Rows(pub Vec<RecordBatch>);
 
@@ -30,7 +30,7 @@ impl Emit for Rows {
     }
 }
 
-/// Drops what is emitted and counts its rows.
+/// Counts emitted rows and discards them.
 #[derive(Default)]
 pub struct Count(pub usize);
 
@@ -41,16 +41,16 @@ impl Emit for Count {
     }
 }
 
-/// A job at parallelism 1 and the position of one of its operators.
+/// One operator to benchmark, in a job planned with parallelism 1.
 pub struct Stage {
     plan: Plan,
     at: usize,
-    /// Its operators find the plan's own functions while this is held.
+    /// Keeps the plan's user-defined functions loaded for its operators.
     _modules: Modules,
 }
 
 impl Stage {
-    /// The first operator of the planned `sql` that `wanted` picks. Panics without one: a bench's SQL is our own.
+    /// Plans `sql` and selects the first operator that matches `wanted`. Panics if there is none, since benchmark SQL is fixed.
     pub fn new(sql: &str, wanted: fn(&OperatorKind) -> bool) -> Stage {
         Stage::of(embedded::plan(sql, &BTreeMap::new(), "bench", Some(1)).unwrap_or_else(|e| panic!("{e}")), wanted)
     }
@@ -73,7 +73,7 @@ impl Stage {
         &self.plan
     }
 
-    /// The columns that reach the operator.
+    /// The operator's input schema.
     pub fn input(&self) -> &Schema {
         &self.plan.operators[self.feeder(self.at)].schema
     }
@@ -94,14 +94,14 @@ impl Stage {
         built.unwrap_or_else(|e| panic!("{e}"))
     }
 
-    /// The operator before `at`, which has one input.
+    /// Index of the upstream operator of `at`, which must have a single input.
     fn feeder(&self, at: usize) -> usize {
         let id = self.plan.operators[at].id;
         let from = self.plan.inputs_of(id).next().expect("an input").from;
         self.plan.operators.iter().position(|op| op.id == from).expect("edges join operators")
     }
 
-    /// The rows that reach the operator.
+    /// Computes the operator's input rows.
     pub fn rows(&self) -> Vec<RecordBatch> {
         self.rows_into(self.at)
     }
@@ -122,7 +122,7 @@ impl Stage {
     }
 }
 
-/// All rows of a bounded source, as it sends them on.
+/// Reads all rows of a bounded source and applies its projection.
 pub fn read(source: &plan::Source, output: &Schema) -> Vec<RecordBatch> {
     let calc = plan::Calc { filter: None, project: source.project.clone() };
     let mut project = CalcProgram::compile(&calc, &source.physical, output).unwrap_or_else(|e| panic!("{e}"));
@@ -130,7 +130,7 @@ pub fn read(source: &plan::Source, output: &Schema) -> Vec<RecordBatch> {
     deliver(source).into_iter().filter_map(project).collect()
 }
 
-/// Where the only source or sink of a job runs that keeps nothing.
+/// The context for the only subtask of a source or sink that stores nothing on disk.
 pub fn place() -> Place {
     Place {
         table: "t".into(),
@@ -152,7 +152,7 @@ pub fn place() -> Place {
     }
 }
 
-/// All rows of a bounded source in its physical columns.
+/// Reads all rows of a bounded source, with its physical columns.
 pub fn deliver(source: &plan::Source) -> Vec<RecordBatch> {
     let mut source = connector::source(source, &place(), &[], Box::new(|| 0)).unwrap_or_else(|e| panic!("{e}"));
     let mut batches = Vec::new();
@@ -165,7 +165,7 @@ pub fn deliver(source: &plan::Source) -> Vec<RecordBatch> {
     }
 }
 
-/// A store in `folder`, with 256 MB for a database.
+/// Opens a state store in `folder`, with 256 MB for RocksDB.
 pub fn store(backend: Backend, folder: &Path) -> Box<dyn Store> {
     let subtask = SubtaskId { operator: ef_proto::ids::OperatorId(1), index: 0 };
     let stores = Stores::open(backend, folder, 512 << 20, Incarnation(1));
@@ -176,13 +176,13 @@ pub fn scope<'a>(out: &'a mut dyn Emit, store: &'a mut dyn Store) -> Scope<'a> {
     Scope { out, store, now_ms: 0 }
 }
 
-/// Rows in all.
+/// Total number of rows.
 pub fn count(batches: &[RecordBatch]) -> u64 {
     batches.iter().map(|batch| batch.num_rows() as u64).sum()
 }
 
-/// Runs the whole stream through the operator, with a watermark `delay_ms` behind the largest time after each batch.
-/// Answers with the rows that came out.
+/// Runs all batches through the operator. After each batch it sends a watermark that lags the largest timestamp by
+/// `delay_ms`. Returns the number of emitted rows.
 pub fn stream(operator: &mut dyn Operator, batches: &[RecordBatch], time: usize, delay_ms: i64) -> usize {
     let mut out = Count::default();
     let mut store = store(Backend::Memory, Path::new(""));

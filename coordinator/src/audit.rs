@@ -1,9 +1,9 @@
-//! The record of changes: one line of JSON for each decision that a caller has caused. Its author stands in the same entry of
-//! the log as the decision, so none can be without.
+//! The audit log: one JSON line for each decision that a caller caused. The author is stored in the same replicated log
+//! entry as the decision, so no decision can lack one.
 //!
-//! Each line has the hash of the line before it, and the state that the log keeps has the hash of the last one: a line that
-//! was altered, taken out or added does not fit. Lines are made from the log alone, so a file that was lost behind the last
-//! snapshot is written again.
+//! Each line contains the hash of the previous line, and the replicated state contains the hash of the last line, so an
+//! altered, removed or inserted line is detected. Lines are derived only from the replicated log, so lines lost since
+//! the last snapshot are written again.
 
 use ef_proto::error::{Code, Error};
 use ef_tls::fingerprint;
@@ -13,22 +13,22 @@ use std::io::{BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// Far more than a line with the longest names has.
+/// Upper bound on a line's length, far above a line with the longest names.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
 /// The caller that caused a decision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Author {
     pub name: String,
-    /// The call's name, which the coordinator's own log shows too.
+    /// The request id, which also appears in the coordinator's log output.
     pub call: String,
     pub at_ms: u64,
 }
 
-/// The end of the chain.
+/// The end of the audit log's hash chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
-    /// The last line's entry in the log.
+    /// The replicated log index of the last line.
     pub index: u64,
     pub hash: String,
 }
@@ -41,30 +41,30 @@ struct Line {
     call: String,
     /// The kind of decision.
     what: String,
-    /// The job, worker, token or savepoint that it is about.
+    /// The job, worker, token or savepoint that the decision concerns.
     on: String,
     before: String,
 }
 
 impl Head {
-    /// The next line. `command` as the log has it: its kind and what it is about are taken from it, never its text.
+    /// Builds the next line and advances the chain. Only the kind and the subject are taken from `command`, never its SQL.
     pub fn extend(&mut self, index: u64, author: &Author, command: &impl Serialize) -> String {
-        let command = serde_json::to_value(command).expect("plain data");
+        let command = serde_json::to_value(command).expect("plain data always serializes");
         let (what, on) = summary(&command);
         let Author { name: who, call, at_ms } = author.clone();
         let line = Line { index, at_ms, who, call, what, on, before: std::mem::take(&mut self.hash) };
-        let text = serde_json::to_string(&line).expect("plain data");
+        let text = serde_json::to_string(&line).expect("plain data always serializes");
         (self.index, self.hash) = (index, fingerprint(text.as_bytes()).to_string());
         text
     }
 }
 
-/// The kind of the decision in a line, and what it is about.
+/// Returns the kind and the subject of the decision in an audit line.
 pub fn subject(line: &str) -> (String, String) {
     serde_json::from_str(line).map(|line: Line| (line.what, line.on)).unwrap_or_default()
 }
 
-/// `{"cancel": {"job": "hot-1", …}}` is `cancel` on `hot-1`; a change of access is known by its inner kind.
+/// Extracts kind and subject: `{"cancel": {"job": "hot-1", …}}` is `cancel` on `hot-1`. An access change uses its inner kind.
 fn summary(command: &serde_json::Value) -> (String, String) {
     let Some((kind, inner)) = command.as_object().and_then(|command| command.iter().next()) else {
         return (command.as_str().unwrap_or_default().into(), String::new());
@@ -76,15 +76,15 @@ fn summary(command: &serde_json::Value) -> (String, String) {
     (kind.clone(), on.unwrap_or_default().into())
 }
 
-/// The file of one coordinator.
+/// The audit log file of one coordinator.
 #[derive(Debug)]
 pub struct Audit {
     path: PathBuf,
     file: File,
-    /// The log's entry of the last line that was handed over.
+    /// The replicated log index of the last line passed to `write`.
     index: u64,
     bytes: u64,
-    /// What a full disk has not taken yet.
+    /// Lines that could not be written yet, for example because the disk is full.
     waiting: String,
 }
 
@@ -96,7 +96,7 @@ impl Audit {
         let from = length.saturating_sub(LINE_BYTES_MAX);
         let mut end = Vec::new();
         file.seek(SeekFrom::Start(from)).and_then(|_| file.read_to_end(&mut end)).map_err(failed)?;
-        // The end of the process may have cut the last line; it is written again.
+        // A crash may have left a partial last line. Truncate it; it is written again on replay.
         let whole = end.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
         let last = end[..whole].split(|byte| *byte == b'\n').rev().find(|line| !line.is_empty());
         let index = last.and_then(|line| serde_json::from_slice::<Line>(line).ok()).map_or(0, |line| line.index);
@@ -105,10 +105,10 @@ impl Audit {
         Ok(Audit { path: path.into(), file, index, bytes, waiting: String::new() })
     }
 
-    /// An error loses no line: it is written with the next one, or by [`Audit::sync`].
+    /// Appends a line. After an error the line stays buffered, and is written with the next one or by [`Audit::sync`].
     pub fn write(&mut self, index: u64, line: &str) -> Result<(), Error> {
         if index <= self.index {
-            return Ok(()); // replayed at the start
+            return Ok(()); // already written; replayed at startup
         }
         self.index = index;
         self.waiting.push_str(line);
@@ -118,7 +118,7 @@ impl Audit {
 
     fn flush(&mut self) -> std::io::Result<()> {
         if let Err(error) = self.file.write_all(self.waiting.as_bytes()) {
-            // A part of it may have found room.
+            // Truncate whatever part of the buffer was written.
             self.file.set_len(self.bytes)?;
             return Err(error);
         }
@@ -127,7 +127,7 @@ impl Audit {
         Ok(())
     }
 
-    /// Must succeed before the log forgets the entries that the lines were made of.
+    /// Flushes and syncs the file. Must succeed before the replicated log compacts the entries that the lines came from.
     pub fn sync(&mut self) -> Result<(), Error> {
         self.flush().and_then(|()| self.file.sync_all()).map_err(|e| self.failed(&e))
     }
@@ -137,8 +137,8 @@ impl Audit {
     }
 }
 
-/// Reads lines above `after` and says of each whether it fits those before it; the last one must fit `head`. Ends when
-/// `take` wants no more.
+/// Reads the lines after line number `after` and verifies each against the hash chain; the last one must match `head`.
+/// Stops when `take` returns false.
 pub fn read(path: &Path, after: u64, head: &Head, mut take: impl FnMut(String, String) -> bool) -> Result<(), Error> {
     let file = match File::open(path) {
         Ok(file) => file,
@@ -149,7 +149,7 @@ pub fn read(path: &Path, after: u64, head: &Head, mut take: impl FnMut(String, S
     for text in BufReader::new(file).lines() {
         let text = text.map_err(|e| Error::corrupt(format!("cannot read {}: {e}", path.display())))?;
         let line = serde_json::from_str::<Line>(&text);
-        // Written since the head was asked for.
+        // This line was appended after the head was fetched.
         if line.as_ref().is_ok_and(|line| line.index > head.index) {
             break;
         }
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn line_that_was_altered_added_or_taken_out_is_found() {
+    fn altered_added_or_removed_line_is_detected() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("audit.jsonl");
         let head = write(&path, 5);
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn replay_writes_each_line_once_and_a_cut_one_again() {
+    fn replay_writes_each_line_once_and_repairs_a_partial_line() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("audit.jsonl");
         let head = write(&path, 4);

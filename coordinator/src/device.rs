@@ -1,5 +1,5 @@
-//! The coordinator of a device: a site that listens on no port. It has the leader and the link of any site; its decisions are in
-//! one file, and its parent plans for it.
+//! The coordinator of a device: a site that listens on no port. It has a leader and an uplink like any site, but its
+//! decision log is a single file, and its parent does the planning.
 
 use crate::file_log::FileLog;
 use crate::leader::{Config, Handle, Leader, Options};
@@ -16,19 +16,19 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::transport::Server;
 
-/// The device's log of decisions in its data directory.
+/// File name of the device's decision log in its data directory.
 pub const DECISIONS: &str = "decisions";
 
 pub struct Device {
     pub handle: Handle,
     leading: JoinHandle<Result<(), Error>>,
-    /// Ends when it is dropped.
+    /// The uplink tasks, which are aborted on drop.
     _uplink: JoinSet<()>,
     _models: Option<JoinSet<()>>,
 }
 
 impl Device {
-    /// `inside`: where the bridge sinks of the worker in this process call.
+    /// Starts the coordinator. `inside` delivers the in-process connections from the worker's bridge sinks.
     pub fn start(
         data_dir: &Path,
         config: Config,
@@ -52,11 +52,11 @@ impl Device {
         Ok(Device { handle, leading: tokio::spawn(leader.run(std::future::pending())), _uplink: uplink, _models })
     }
 
-    /// Waits until the leader ends, which is a failure.
+    /// Waits until the leader ends, which is always a failure, and returns the error.
     pub async fn ended(&mut self) -> Error {
         match (&mut self.leading).await {
             Ok(Err(error)) => error,
-            Ok(Ok(())) => Error::new(Code::Internal, "the leader has ended by itself"),
+            Ok(Ok(())) => Error::new(Code::Internal, "the leader has ended unexpectedly"),
             Err(error) => Error::new(Code::Internal, format!("the leader failed: {error}")),
         }
     }

@@ -1,8 +1,8 @@
-//! The log of decisions of a device: one file, one writer, no replication.
+//! A device's decision log: one file, one writer, no replication.
 //!
-//! The file is a sequence of records: length and CRC-32 of the rest, a kind, a number, and data. It begins with a snapshot or is
-//! empty. Each record is synced before it is put out, so a crash can tear only the last one, which is then cut off. Compaction
-//! writes a new file and renames it.
+//! The file is a sequence of records, each with the length and CRC-32 of the rest, a kind, a number, and data. It
+//! begins with a snapshot or is empty. Each record is synced before it is passed to the leader, so a crash can tear
+//! only the last record, which is then truncated. Compaction writes a new file and renames it.
 
 use crate::log::{Log, Output};
 use bytes::Bytes;
@@ -14,18 +14,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Decisions on their way. The leader keeps what finds no room.
+/// Capacity of the queue of proposed decisions. The leader buffers those that do not fit.
 const QUEUE: usize = 64;
-/// The pause before a write that failed is tried again.
+/// Delay before a failed write is retried.
 const AGAIN: Duration = Duration::from_millis(200);
-/// The length and the checksum.
+/// Size of a record's header: the length and the checksum.
 const FRAME: usize = 8;
 
 #[derive(Clone, Debug, PartialEq)]
 enum Record {
     /// The leader's state as of this index.
     Snapshot(u64, Bytes),
-    /// A start of the process.
+    /// A new term, written at each start of the process.
     Term(u64),
     Entry(u64, Bytes),
 }
@@ -41,7 +41,7 @@ impl Record {
         [&(body.len() as u32).to_le_bytes(), &crc32fast::hash(&body).to_le_bytes(), &body[..]].concat()
     }
 
-    /// The record at the start of `bytes`, and its length.
+    /// Decodes the record at the start of `bytes`. Returns it with its encoded length.
     fn decode(bytes: &[u8]) -> Option<(Record, usize)> {
         let (length, rest) = bytes.split_first_chunk()?;
         let (sum, rest) = rest.split_first_chunk()?;
@@ -58,7 +58,8 @@ impl Record {
     }
 }
 
-/// The whole records of a file, and their length. Err: the position of damage that is no torn end.
+/// Decodes all complete records and returns them with their total length. Fails with the offset of any corruption other
+/// than a torn last record.
 fn records(bytes: &[u8]) -> Result<(Vec<Record>, usize), usize> {
     let (mut found, mut at) = (Vec::new(), 0);
     while let Some((record, length)) = Record::decode(&bytes[at..]) {
@@ -79,7 +80,7 @@ enum Order {
 pub struct FileLog(mpsc::Sender<Order>);
 
 impl FileLog {
-    /// The caller holds the lock of the directory.
+    /// Opens the log and starts its writer thread. The caller must hold the directory's lock.
     pub fn open(path: &Path) -> Result<(FileLog, mpsc::Receiver<Output>), Error> {
         let failed = |e: io::Error| Error::new(Code::Unavailable, format!("cannot use `{}`: {e}", path.display()));
         let file = File::options().write(true).create(true).truncate(false).open(path).map_err(failed)?;
@@ -87,12 +88,12 @@ impl FileLog {
         let (found, length) = records(&fs::read(path).map_err(failed)?).map_err(|at| {
             Error::corrupt(format!("`{}` is damaged at byte {at}; restore the directory from a copy", path.display()))
         })?;
-        // The process before may have died between a write and its sync.
+        // The previous process may have crashed between a write and its sync.
         file.set_len(length as u64).and_then(|()| file.sync_all()).map_err(failed)?;
         let (orders, ordered) = mpsc::channel(QUEUE);
         let (outputs, put_out) = mpsc::channel(QUEUE);
         let writer = Writer { path: path.into(), file, length: length as u64, term: 0, index: 0, outputs };
-        // The thread ends when the leader has gone.
+        // The thread exits when the leader is dropped.
         let thread = std::thread::Builder::new().name("decisions".into()).spawn(move || writer.run(found, ordered));
         thread.map_err(failed)?;
         Ok((FileLog(orders), put_out))
@@ -101,11 +102,13 @@ impl FileLog {
 
 impl Log for FileLog {
     fn propose(&self, data: Bytes) -> Result<(), Error> {
-        self.0.try_send(Order::Propose(data)).map_err(|_| Error::new(Code::Unavailable, "too many decisions wait"))
+        self.0
+            .try_send(Order::Propose(data))
+            .map_err(|_| Error::new(Code::Unavailable, "too many decisions are queued"))
     }
 
     fn compact(&self, index: u64, state: Bytes) {
-        // Without room in the queue the next compaction does the work.
+        // If the queue is full, skip this compaction; the next one covers it.
         let _ = self.0.try_send(Order::Compact(index, state));
     }
 }
@@ -129,7 +132,7 @@ impl Writer {
                 Order::Propose(data) => self.append(Record::Entry(self.index + 1, data))?,
                 Order::Compact(index, state) => {
                     if let Err(error) = self.compact(index, state) {
-                        tracing::warn!(%error, "`{}` is not shortened yet", self.path.display());
+                        tracing::warn!(%error, "cannot compact `{}` yet", self.path.display());
                     }
                 }
             }
@@ -153,7 +156,7 @@ impl Writer {
         self.put_out(output)
     }
 
-    /// Waits while the disk takes nothing. Each attempt writes the same bytes to the same place.
+    /// Appends and syncs a record, retrying until the write succeeds. Each attempt writes the same bytes at the same offset.
     fn append(&mut self, record: Record) -> Option<()> {
         let (bytes, mut waits) = (record.encode(), false);
         while let Err(error) = self.file.write_all_at(&bytes, self.length).and_then(|()| self.file.sync_data()) {
@@ -192,7 +195,7 @@ impl Writer {
 mod tests {
     use super::*;
 
-    /// The log, and what it puts out until it leads.
+    /// Opens the log and collects its outputs until it reports leadership.
     fn open(path: &Path) -> (FileLog, mpsc::Receiver<Output>, Vec<Output>) {
         let (log, mut outputs) = FileLog::open(path).expect("it opens");
         let mut first = Vec::new();
@@ -207,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_behind_the_snapshot_come_back_in_a_higher_term() {
+    fn entries_after_the_snapshot_are_replayed_in_a_higher_term() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("decisions");
         let (log, mut outputs, first) = open(&path);
@@ -224,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_end_is_cut_off_and_damage_before_it_is_refused() {
+    fn torn_tail_is_truncated_and_earlier_damage_is_an_error() {
         let all = [Record::Term(1), Record::Entry(1, "first".into()), Record::Entry(2, "second".into())];
         let bytes: Vec<u8> = all.iter().flat_map(Record::encode).collect();
         let whole = bytes.len() - all[2].encode().len();

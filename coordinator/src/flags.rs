@@ -1,4 +1,4 @@
-//! Flags about certificates and about the coordinator above, which `ef-coordinator` and `efctl serve` share.
+//! Command-line flags for certificates and the parent coordinator, shared by `ef-coordinator` and `efctl serve`.
 
 use crate::security::Lives;
 use crate::uplink::Given;
@@ -12,35 +12,35 @@ use std::time::Duration;
 
 #[derive(clap::Args, Debug)]
 pub struct Tls {
-    /// TLS and a login on this machine's own addresses too, for a machine that several people use. Remembered in the data
-    /// directory until --insecure
+    /// Require TLS and a login on loopback addresses too, for a machine with several users. Remembered in the data
+    /// directory until --insecure is given
     #[arg(long, conflicts_with = "insecure")]
     pub tls: bool,
     /// Another host name by which this machine is reached; may be given several times
     #[arg(long, value_name = "HOST")]
     pub name: Vec<String>,
-    /// A certificate of your own authority, in PEM; read again when it changes (default: EdgeFlow makes its own)
+    /// A PEM certificate from your own certificate authority; reloaded when it changes (default: EdgeFlow issues its own)
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
-    /// The key of --tls-cert
+    /// The private key of --tls-cert
     #[arg(long, value_name = "FILE", requires = "tls_ca")]
     tls_key: Option<PathBuf>,
-    /// The roots by which workers are known
+    /// The root certificates used to verify workers
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_ca: Option<PathBuf>,
 }
 
-/// Where this coordinator is.
+/// Flags for this coordinator's position in the hierarchy: parent, site name, tier and labels.
 #[derive(clap::Args, Debug)]
 pub struct Place {
-    /// Make this coordinator a site below another one: HOST:PORT or a URL; several are tried in turn. This and the next
+    /// Run as a site of this parent coordinator: HOST:PORT or a URL; several are tried in turn. This and the following
     /// flags are remembered in the data directory
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     pub parent: Vec<String>,
-    /// Join the coordinator above: the token that `efctl token create --role site` prints there, or a file that holds it
+    /// Join the parent coordinator with the token that `efctl token create --role site` prints there, or a file that contains it
     #[arg(long, value_name = "TOKEN|FILE")]
     pub join: Option<String>,
-    /// Its name, like plant-a/line-3: with --parent unique below that coordinator
+    /// The name of this site, like plant-a/line-3; with --parent it must be unique among that coordinator's sites
     #[arg(long, value_name = "SITE")]
     pub site: Option<String>,
     /// device, gateway, regional or cloud (default: gateway with --parent, else cloud)
@@ -52,16 +52,16 @@ pub struct Place {
 
 #[derive(clap::Args, Debug)]
 pub struct Labels {
-    /// For site selectors, and for ${site:KEY} in options of tables; may be given several times
+    /// A label for site selectors and for ${site:KEY} in table options; may be given several times
     #[arg(long, value_name = "KEY=VALUE", value_parser = place::label)]
     label: Vec<(String, String)>,
-    /// A file with more of them, one a line; EDGEFLOW_LABELS may have some, too, separated by `;`
+    /// A file with more labels, one per line; EDGEFLOW_LABELS may also list labels, separated by `;`
     #[arg(long, value_name = "FILE")]
     label_file: Option<PathBuf>,
 }
 
 impl Labels {
-    /// Those of the file, of the environment and of the flags.
+    /// Reads the labels from the file, the environment and the flags.
     pub fn read(&self) -> Result<BTreeMap<String, String>, Error> {
         let file = self.label_file.as_deref().map(|path| (path, std::fs::read_to_string(path)));
         place::labels(file, std::env::var(place::LABELS).ok().as_deref(), &self.label).map_err(Error::invalid)
@@ -69,7 +69,7 @@ impl Labels {
 }
 
 impl Place {
-    /// `labels`: as [`Labels::read`] has found them. `files`: the coordinator's certificate from outside.
+    /// Combines the flags with `labels` from [`Labels::read`] and `files`, the coordinator's externally issued certificate.
     pub fn given(&self, labels: BTreeMap<String, String>, files: Option<Files>, insecure: bool) -> Given {
         Given {
             parent: self.parent.clone(),
@@ -83,7 +83,7 @@ impl Place {
     }
 }
 
-/// For the project's own tests: how long certificates are valid.
+/// Environment variable that overrides the lifetime of certificates, for the project's own tests.
 const TEST_LIFE: &str = "EDGEFLOW_TEST_CERTIFICATE_LIFE";
 
 impl Tls {
@@ -99,8 +99,8 @@ impl Tls {
     }
 }
 
-/// Where checkpoints go, as workers in other working directories find it: a URL as it is, a directory from the root on. The
-/// directory is created.
+/// Resolves the checkpoint location so that workers with other working directories find it: a URL is unchanged, and a
+/// directory is created and made absolute.
 pub fn state_place(given: &Path) -> Result<String, Error> {
     if let Some(url) = given.to_str().filter(|given| given.contains("://")) {
         return Ok(url.into());

@@ -1,7 +1,7 @@
-//! `ef-bench-bridge [--rows N] [--link MBIT]`: sensor rows over a bridge. Each end is a process on a core of its own. The lower
-//! one writes all rows to its log, with a sync every second, while nobody reads them: a site that is cut off. Then the upper one
-//! starts and drains the log, over a link of this speed, and checks the order of the rows. Prints one JSON line: rows/s of both,
-//! and their memory while the log is drained.
+//! `ef-bench-bridge [--rows N] [--link MBIT]`: sends sensor rows over a bridge. Each end is a process on its own core.
+//! The sender first writes all rows to its log, with an fsync every second and no receiver, like a disconnected site.
+//! Then the receiver starts, drains the log over a link of the given speed, and checks the order of the rows. Prints
+//! one JSON line: rows/s of both ends, and their memory use while the log is drained.
 
 use anyhow::{Context, Result, bail, ensure};
 use arrow_array::cast::AsArray;
@@ -26,32 +26,32 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// As in efctl.
+/// The same allocator as in efctl.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Parser)]
 struct Args {
-    /// In steps of 100,000
+    /// Number of rows, a multiple of 100,000
     #[arg(long, default_value_t = 20_000_000)]
     rows: u64,
-    /// Speed of the link; without it both ends are connected directly
+    /// Link speed in Mbit/s; without it the two ends are connected directly
     #[arg(long)]
     link: Option<u64>,
-    /// Where the log is; by default a temporary directory
+    /// Directory of the log; by default a temporary directory
     #[arg(long)]
     directory: Option<PathBuf>,
-    /// Be the lower end, of this plan
+    /// Run as the sender, with this plan file
     #[arg(long, hide = true)]
     below: Option<PathBuf>,
-    /// Be the upper end
+    /// Run as the receiver, with this plan file
     #[arg(long, hide = true)]
     above: Option<PathBuf>,
 }
 
-/// Rows that are read from a file, and sent again and again with later times.
+/// Number of rows that are read from a file and then sent repeatedly with later timestamps.
 const POOL: u64 = 100_000;
-/// The column with the time.
+/// Index of the timestamp column.
 const TS: usize = 1;
 const COLUMNS: &str = "device_id STRING, ts TIMESTAMP_LTZ(3), temperature DOUBLE, vibration DOUBLE, pressure DOUBLE";
 const CHECKPOINT: Duration = Duration::from_secs(1);
@@ -65,7 +65,8 @@ fn main() -> Result<()> {
     }
 }
 
-/// Plans, so that the planner is in the memory of neither end, and starts one after the other.
+/// Plans both jobs here, so that the planner does not count towards either end's memory, then starts the sender and the
+/// receiver in turn.
 fn both(args: &Args) -> Result<()> {
     let own = tempfile::tempdir()?;
     let directory = args.directory.as_deref().unwrap_or(own.path());
@@ -107,7 +108,7 @@ fn both(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Killed when the value is dropped.
+/// The process of one end of the bridge. Killed on drop.
 struct End {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
@@ -121,7 +122,7 @@ impl End {
 
 impl Drop for End {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -164,7 +165,7 @@ fn below(args: &Args, plan: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The same rows at a later time.
+/// Returns the batch with its timestamps shifted by `by_ms`.
 fn later(batch: &RecordBatch, by_ms: i64) -> Result<RecordBatch> {
     let mut columns = batch.columns().to_vec();
     let times = columns[TS].as_primitive::<Timestamp>();
@@ -181,7 +182,7 @@ fn above(args: &Args, plan: &Path) -> Result<()> {
     let (mut began, mut before) = (now(), usage());
     let (mut epoch, mut kept) = (Epoch(0), now());
     let (mut rows, mut memory) = (0, Vec::new());
-    // Until it is killed: the site has to learn that the last rows are in a checkpoint.
+    // Run until killed: the sender still has to learn that the last rows are checkpointed.
     loop {
         match source.poll(&[i64::MIN])? {
             Polled::Batch(polled) => {
@@ -199,7 +200,7 @@ fn above(args: &Args, plan: &Path) -> Result<()> {
             }
             Polled::Wait(ms) => std::thread::sleep(Duration::from_millis(ms)),
             Polled::Closed(_) => {
-                ensure!(rows == args.rows, "{rows} rows have come, of {}", args.rows);
+                ensure!(rows == args.rows, "received {rows} of {} rows", args.rows);
                 println!("{}", figures(rows, began, before.cpu_seconds, json!({ "rss_mb": memory }))?);
             }
             _ => {}

@@ -1,10 +1,10 @@
-//! `ef-bench-coordinator [--workers N] [--jobs M] [--seconds S]`: the coordinator's cost with many workers and jobs. Starts
-//! the real `ef-coordinator` beside this program; the workers are simulated: control streams of this process that say
-//! Hello, send a heartbeat with the load of their tasks every second, and answer deployments, checkpoints and commits as
-//! a worker would, with empty states. Prints one JSON line: the coordinator's share of one core, and its peak memory.
+//! `ef-bench-coordinator [--workers N] [--jobs M] [--seconds S]`: measures the coordinator's cost with many workers and
+//! jobs. Starts the real `ef-coordinator` from the directory of this binary. The workers are simulated: control streams
+//! of this process that send Hello, send a heartbeat with their task metrics every second, and answer deployments,
+//! checkpoints and commits as a worker would, with empty state. Prints one JSON line: the coordinator's share of one
+//! core, and its peak memory.
 //!
-//! With `--viewers` it measures a second time, while so many tabs of the web page are open. `--browser` times the page in
-//! Chromium.
+//! With `--viewers N` it measures again while N tabs of the web UI are open. `--browser` times the web UI in Chromium.
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
@@ -37,35 +37,35 @@ struct Args {
     workers: u32,
     #[arg(long, default_value_t = 500)]
     jobs: u32,
-    /// How long to measure, once all jobs run
+    /// Seconds to measure once all jobs are running
     #[arg(long, default_value_t = 30)]
     seconds: u64,
-    /// Of each job
+    /// Parallelism of each job
     #[arg(long, default_value_t = 4)]
     parallelism: u32,
-    /// Simulated sites, which run no job
+    /// Number of simulated sites; they run no jobs
     #[arg(long, default_value_t = 0)]
     sites: u32,
-    /// The parallelism of one more job, which has two tasks
+    /// Add one more job, of two tasks, with this parallelism
     #[arg(long)]
     wide: Option<u32>,
     #[arg(long, default_value_t = 4)]
     slots: u32,
     #[arg(long, default_value_t = 0)]
     viewers: usize,
-    /// Measurements without and with viewers take turns so often: the load drifts by more than viewers cost
+    /// Number of rounds that alternate between measuring without and with viewers; the load drifts by more than the viewers cost
     #[arg(long, default_value_t = 1)]
     rounds: u32,
     #[arg(long)]
     browser: bool,
 }
 
-/// Killed when the value is dropped.
+/// The coordinator process. Killed on drop.
 struct Coordinator(Child);
 
 impl Drop for Coordinator {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -87,7 +87,7 @@ async fn bench(args: Args) -> Result<()> {
         .env("RUST_LOG", "warn")
         .stdout(Stdio::piped())
         .spawn()
-        .with_context(|| format!("cannot start {}; `make build` makes it", program.display()))?;
+        .with_context(|| format!("cannot start {}; build it with `make build`", program.display()))?;
     let mut coordinator = Coordinator(child);
     let mut ready = String::new();
     BufReader::new(coordinator.0.stdout.take().context("piped")?).read_line(&mut ready)?;
@@ -149,7 +149,8 @@ async fn bench(args: Args) -> Result<()> {
     Ok(())
 }
 
-/// Opens the streams of so many tabs, which show the four largest views in turn. They end when the sockets are dropped.
+/// Opens the event streams of `count` web UI tabs, which cycle through the four largest views. The streams end when the
+/// sockets are dropped.
 fn viewers(http: &str, count: usize) -> Result<Vec<Tab>> {
     let graph = ef_tests::web::page(http, "/api/v1/jobs/wide/graph")?.json();
     let operator = graph["operators"][0]["id"].as_str().unwrap_or_default();
@@ -174,7 +175,7 @@ struct Tab(TcpStream);
 
 impl Drop for Tab {
     fn drop(&mut self) {
-        // The coordinator may have closed it.
+        // The coordinator may have closed the socket already.
         let _ = self.0.shutdown(Shutdown::Both);
     }
 }
@@ -201,7 +202,7 @@ async fn await_running(client: &Client, jobs: u32) -> Result<()> {
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    bail!("the jobs do not come to run")
+    bail!("the jobs did not start in time")
 }
 
 fn now() -> Instant {
@@ -209,7 +210,7 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// What a simulated worker runs of one deployment.
+/// The subtasks of one deployment that a simulated worker runs.
 struct Held {
     subtasks: Vec<SubtaskId>,
     sinks: Vec<SubtaskId>,

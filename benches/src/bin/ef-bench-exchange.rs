@@ -1,7 +1,7 @@
 //! `ef-bench-exchange [--rows N] [--senders K] [--receivers K] [--compression C] [--tls]`: a keyed exchange of sensor
-//! readings between two processes over loopback, as tasks do it: partition by key, encode, send under credit; receive,
-//! decode. Prints one JSON line: rows/s, and cpu-seconds of both processes per million rows. With --tls a second one,
-//! of the same load between workers with certificates.
+//! readings between two processes over loopback, as tasks do it: partition by key, encode, send with credit-based flow
+//! control, receive, decode. Prints one JSON line: rows/s, and CPU seconds of both processes per million rows. With
+//! `--tls` it prints a second line for the same load over TLS with worker certificates.
 
 use anyhow::{Context, Result, bail};
 use arrow_array::{ArrayRef, Float64Array, RecordBatch, StringArray, TimestampMillisecondArray};
@@ -24,7 +24,7 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// As in efctl.
+/// The same allocator as in efctl.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -32,10 +32,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 struct Args {
     #[arg(long, default_value_t = 20_000_000)]
     rows: u64,
-    /// Sending tasks, each with a channel to each receiving one
+    /// Number of sending tasks; each has a channel to every receiving task
     #[arg(long, default_value_t = 2)]
     senders: u32,
-    /// Receiving tasks
+    /// Number of receiving tasks
     #[arg(long, default_value_t = 2)]
     receivers: u32,
     /// none, lz4 or zstd
@@ -44,7 +44,7 @@ struct Args {
     /// Measures a second time, over TLS
     #[arg(long)]
     tls: bool,
-    /// Measures over TLS alone
+    /// Measures over TLS only
     #[arg(long, hide = true)]
     tls_alone: bool,
     /// Runs the receiving process, which reads its credentials, or `null`, from standard input
@@ -72,7 +72,8 @@ fn main() -> Result<()> {
     }
     send(&args, &*exchange(None)?, None)?;
     if args.tls {
-        // In new processes, as the first time: those that have measured once are slower, with TLS and without.
+        // Use new processes, as for the first measurement: a process that has already measured once is slower, with or
+        // without TLS.
         let mut again = Command::new(std::env::current_exe()?);
         if !again.args(std::env::args().skip(1)).arg("--tls-alone").status()?.success() {
             bail!("the measurement over TLS has failed");
@@ -81,7 +82,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Credentials of two workers, by an authority made for them.
+/// Credentials of two workers, issued by a new certificate authority.
 fn credentials() -> Result<[Credentials; 2]> {
     let issued_at_ms = Clock::new().now_ms() as u64;
     let authority = Authority::new("bench".into(), issued_at_ms)?;
@@ -109,7 +110,7 @@ fn task(index: u32) -> SubtaskId {
     SubtaskId { operator: OperatorId(1), index }
 }
 
-/// `device_id STRING, ts TIMESTAMP(3), temperature DOUBLE`.
+/// A batch of random rows with the schema `device_id STRING, ts TIMESTAMP(3), temperature DOUBLE`.
 fn readings(rng: &mut SmallRng) -> RecordBatch {
     let devices = StringArray::from_iter_values((0..BATCH_ROWS).map(|_| format!("dev-{}", rng.random_range(0..1000))));
     let times = TimestampMillisecondArray::from_iter_values((0..BATCH_ROWS).map(|i| 1_700_000_000_000 + i as i64));
@@ -119,7 +120,7 @@ fn readings(rng: &mut SmallRng) -> RecordBatch {
     RecordBatch::try_from_iter(columns).expect("three columns of one length")
 }
 
-/// The receiving process: tells where it listens, takes all, tells what it took.
+/// The receiving process: prints its listen address, receives all rows, then prints the row count and its CPU time.
 fn receive(args: &Args, exchange: &Exchange) -> Result<()> {
     let schema = readings(&mut SmallRng::seed_from_u64(0)).schema();
     let gates: Vec<Gate<()>> = (0..args.receivers).map(|_| gate(args.senders as usize, CHANNEL_CREDIT_BYTES)).collect();
@@ -151,7 +152,7 @@ fn drain(gate: &Gate<()>, mut open: u32) -> Result<u64> {
     Ok(rows)
 }
 
-/// With the receiver's credentials, if the exchange is one over TLS.
+/// The sending process. `receiver` holds the receiver's credentials if the exchange uses TLS.
 fn send(args: &Args, exchange: &Exchange, receiver: Option<Credentials>) -> Result<()> {
     let compression = match args.compression.as_str() {
         "none" => Compression::None,
@@ -166,12 +167,12 @@ fn send(args: &Args, exchange: &Exchange, receiver: Option<Credentials>) -> Resu
         .stdout(Stdio::piped())
         .spawn()
         .context("cannot start the receiving process")?;
-    // Closed at the end of the line: the reader waits for that.
+    // Stdin is closed at the end of this statement; the child reads until then.
     child.stdin.take().expect("it is piped").write_all(serde_json::to_string(&receiver)?.as_bytes())?;
     let mut lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
     let mut line = || lines.next().context("the receiving process has ended")?.context("cannot read its output");
     let address = line()?;
-    // Made before the clock starts: the bench is of the exchange. More than any cache holds.
+    // Generate the batches before the clock starts, so that only the exchange is measured. They exceed any CPU cache.
     let batches: Vec<Vec<RecordBatch>> = (0..args.senders)
         .map(|sender| {
             let rng = &mut SmallRng::seed_from_u64(u64::from(sender));
@@ -210,7 +211,7 @@ fn send(args: &Args, exchange: &Exchange, receiver: Option<Credentials>) -> Resu
     let (rows, theirs): (u64, f64) = (rows.parse()?, theirs.parse()?);
     child.wait()?;
     if rows != sent {
-        bail!("{sent} rows were sent and {rows} came");
+        bail!("{sent} rows were sent, but {rows} were received");
     }
     let line = serde_json::json!({
         "workload": "exchange",
@@ -228,10 +229,10 @@ fn send(args: &Args, exchange: &Exchange, receiver: Option<Credentials>) -> Resu
     Ok(())
 }
 
-/// One sending task: whole batches, at least `rows` rows.
+/// One sending task: sends whole batches until at least `rows` rows are sent.
 fn feed(channels: &[Channel<()>], batches: &[RecordBatch], rows: u64) -> Result<u64> {
     let failed = |error| match error {
-        SendError::Closed => anyhow::anyhow!("the receiver has gone"),
+        SendError::Closed => anyhow::anyhow!("the receiver has closed the channel"),
         SendError::Failed(error) => error.into(),
     };
     let mut partitioner = Partitioner::new(vec![0], channels.len() as u32, 128);

@@ -1,8 +1,9 @@
-//! `ef-bench-kafka [--rows N] [--flink] [--latency SECONDS]`: JSON from Kafka, a filter, 5 s windows, and back to Kafka exactly
-//! once, by `efctl run -p 2` over three partitions of an Apache Kafka that is started here. With `--flink` the same SQL by
-//! Flink (`benches/flink`) on the same broker and input. Prints a JSON line for each: rows per cpu-second of the engine's
-//! process, its start included (Flink's is left out), and peak RSS; the results are compared. `--latency`: at a steady
-//! rate, from the completion of a checkpoint until a reader of committed records has seen the last of its rows.
+//! `ef-bench-kafka [--rows N] [--flink] [--latency SECONDS]`: reads JSON from Kafka, filters, aggregates 5 s windows
+//! and writes back to Kafka exactly once, with `efctl run -p 2` over three partitions of an Apache Kafka broker that it
+//! starts. With `--flink`, Flink (`benches/flink`) runs the same SQL on the same broker and input, and the results are
+//! compared. Prints a JSON line per engine: rows per CPU second of the engine's process, including startup (Flink's
+//! startup is excluded), and peak RSS. `--latency` measures, at a steady input rate, the time from the completion of a
+//! checkpoint until a `read_committed` consumer has seen its last row.
 
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
@@ -21,16 +22,16 @@ use std::time::{Duration, Instant, SystemTime};
 struct Args {
     #[arg(long, default_value_t = 5_000_000)]
     rows: u64,
-    /// Runs Flink as well; Maven fetches it at the first time
+    /// Also run Flink; Maven downloads it on first use
     #[arg(long)]
     flink: bool,
-    /// Measures commits for so many seconds instead
+    /// Measure commit latency for this many seconds instead of throughput
     #[arg(long)]
     latency: Option<u64>,
-    /// Rows per second while commits are measured
+    /// Input rows per second while commit latency is measured
     #[arg(long, default_value_t = 50_000)]
     rate: u64,
-    /// Each is run so often, in turn
+    /// Number of runs of each engine; the engines alternate
     #[arg(long, default_value_t = 1)]
     runs: u32,
 }
@@ -41,7 +42,7 @@ const DEVICES: u64 = 1000;
 const ROWS_A_SECOND: u64 = 10_000;
 const JITTER_MS: u64 = 1000;
 const BASE_MS: i64 = ef_tests::events::BASE_MS;
-/// Rows that are made at a time.
+/// Number of rows that are generated at a time.
 const CHUNK: u64 = 200_000;
 
 fn main() -> Result<()> {
@@ -83,7 +84,8 @@ fn topic(client: &Client, name: &str) -> Result<String> {
     Ok(topic)
 }
 
-/// The same for the same numbers. One in ten is out of range; times are out of order by less than a second.
+/// Generates rows deterministically from their numbers. One value in ten is out of range; timestamps are out of order
+/// by less than a second.
 fn rows(numbers: std::ops::Range<u64>) -> Vec<Row> {
     let row = |n: u64| {
         let mut random = (n + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -99,7 +101,7 @@ fn rows(numbers: std::ops::Range<u64>) -> Vec<Row> {
     numbers.map(row).collect()
 }
 
-/// The job of both engines, without what only Flink needs.
+/// The SQL that both engines run, without the options that only Flink needs.
 fn sql() -> Result<String> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("flink/job.sql");
     let sql = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
@@ -145,7 +147,7 @@ fn of_flink(client: &Client, input: &str, output: &str) -> Result<Value> {
     Ok(line("flink", rows, cpu, elapsed, rss_mb))
 }
 
-/// Every window of every device: its count, and mean and deviation to nine digits.
+/// Reads the result of every device and window: count, mean and standard deviation, the last two to nine decimal places.
 fn windows(client: &Client, topic: &str) -> Result<BTreeMap<(String, String), (i64, String, String)>> {
     let mut windows = BTreeMap::new();
     for record in client.read_all(topic, Isolation::Committed)? {
@@ -154,20 +156,21 @@ fn windows(client: &Client, topic: &str) -> Result<BTreeMap<(String, String), (i
         let number = |name: &str| format!("{:.9}", row[name].as_f64().unwrap_or(f64::NAN));
         let values = (row["n"].as_i64().unwrap_or(-1), number("mean"), number("sd"));
         if windows.insert((text("device_id"), text("window_start")), values).is_some() {
-            bail!("a window of topic {topic} came twice: {row}");
+            bail!("duplicate window in topic {topic}: {row}");
         }
     }
     Ok(windows)
 }
 
-/// Between two looks at files and topic.
+/// Polling interval for the files and the topic.
 const LOOK: Duration = Duration::from_millis(1);
 
-/// Of each checkpoint: from its manifest's time until the last record that was seen before the next one.
+/// Measures the commit latency of each checkpoint: from the time its manifest was written until the last record seen
+/// before the next checkpoint.
 fn latency(client: &Client, seconds: Duration, rate: u64) -> Result<Value> {
     let (input, output) = (topic(client, "input")?, topic(client, "edgeflow")?);
     let work = tempfile::tempdir()?;
-    // A window of a device ends every second, so that each checkpoint has rows.
+    // Use 1 s windows, so that every checkpoint has output rows.
     let sql = sql()?
         .replace("'scan.bounded.mode' = 'latest-offset',", "")
         .replace("INTERVAL '5' SECOND", "INTERVAL '1' SECOND");
@@ -198,13 +201,13 @@ fn latency(client: &Client, seconds: Duration, rate: u64) -> Result<Value> {
     engine.wait()?;
     fed.join().map_err(|_| anyhow::anyhow!("the feeder has panicked"))??;
     let mut commits: Vec<u64> = Vec::new();
-    // The first are those of a start.
+    // Skip the first checkpoints, which are taken during startup.
     for pair in completed.windows(2).skip(4) {
         let last = seen.iter().rfind(|at| pair[0] <= **at && **at < pair[1]);
         commits.extend(last.and_then(|at| at.duration_since(pair[0]).ok()).map(|time| time.as_millis() as u64));
     }
     commits.sort_unstable();
-    ensure!(commits.len() >= 20, "{} checkpoints with rows are too few", commits.len());
+    ensure!(commits.len() >= 20, "too few checkpoints with rows: {}", commits.len());
     let quantile = |q: f64| commits[((commits.len() - 1) as f64 * q).round() as usize];
     Ok(json!({
         "workload": "kafka-commit",
@@ -215,7 +218,7 @@ fn latency(client: &Client, seconds: Duration, rate: u64) -> Result<Value> {
     }))
 }
 
-/// `rate` rows a second, in pieces of a hundredth.
+/// Writes `rate` rows per second, in bursts every 10 ms.
 fn feed(client: &Client, input: &str, rate: u64, feeding: &std::sync::atomic::AtomicBool) -> Result<()> {
     let (started, writer, mut next) = (Instant::now(), client.writer(input)?, 0);
     while feeding.load(std::sync::atomic::Ordering::Relaxed) {
@@ -227,7 +230,7 @@ fn feed(client: &Client, input: &str, rate: u64, feeding: &std::sync::atomic::At
     Ok(())
 }
 
-/// When they were written, in order.
+/// The modification times of all checkpoint manifests, sorted.
 fn manifests(state: &Path) -> Vec<SystemTime> {
     let mut times = Vec::new();
     let mut folders: Vec<PathBuf> = vec![state.into()];

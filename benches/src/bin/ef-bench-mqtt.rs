@@ -1,7 +1,7 @@
-//! `ef-bench-mqtt --messages N [--inflight N] [--payload BYTES]`: QoS 1 messages into the durable ingest log and on
-//! into columns, by the source that a job runs. The publisher is a process of its own that speaks MQTT to the source as a
-//! broker does, on another core, so that no broker's CPU is in the way. One JSON line: messages/s, cpu-seconds of this
-//! process per million messages, syncs' share, peak RSS.
+//! `ef-bench-mqtt --messages N [--inflight N] [--payload BYTES]`: measures the MQTT source as it writes QoS 1 messages
+//! to the durable ingest log and decodes them into columns. The publisher is a separate process on another core that
+//! acts as the broker, so a real broker's CPU use does not distort the result. Prints one JSON line: messages/s, CPU
+//! seconds of this process per million messages, the share of fsyncs, and peak RSS.
 
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
@@ -17,7 +17,7 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// As in efctl.
+/// The same allocator as in efctl.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -25,25 +25,25 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 struct Args {
     #[arg(long, default_value_t = 2_000_000)]
     messages: u64,
-    /// Messages without an acknowledgement: the source's receive maximum
+    /// Maximum number of unacknowledged messages: the source's Receive Maximum
     #[arg(long, default_value_t = 4_096)]
     inflight: u16,
-    /// Bytes of a payload, at least
+    /// Minimum payload size in bytes
     #[arg(long, default_value_t = 120)]
     payload: usize,
-    /// A column by which messages are told apart
+    /// Deduplicate messages by a key column
     #[arg(long)]
     dedup: bool,
-    /// Where the log is; by default a temporary directory
+    /// Directory of the log; by default a temporary directory
     #[arg(long)]
     directory: Option<PathBuf>,
-    /// Keep this process on one core
+    /// Pin this process to one core
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
     one_core: bool,
-    /// Be the publisher
+    /// Run as the publisher
     #[arg(long, hide = true)]
     publisher: bool,
-    /// Be the ingest process, with this source; planning is another one's, as in a cluster
+    /// Run as the ingest process with this source; another process does the planning, as in a cluster
     #[arg(long, hide = true)]
     source: Option<String>,
 }
@@ -57,7 +57,7 @@ fn main() -> Result<()> {
     }
 }
 
-/// Starts the publisher, plans for its port, and starts the ingest process, whose line is the answer.
+/// Starts the publisher, plans a source for its port, and starts the ingest process, which prints the result line.
 fn plan(args: &Args) -> Result<()> {
     let own = std::env::current_exe()?;
     let numbers = ["--messages", &args.messages.to_string(), "--payload", &args.payload.to_string()].map(String::from);
@@ -69,7 +69,7 @@ fn plan(args: &Args) -> Result<()> {
     let mut line = String::new();
     let mut said = std::io::BufReader::new(publisher.stdout.take().context("it is piped")?);
     std::io::BufRead::read_line(&mut said, &mut line)?;
-    let port: u16 = line.trim().parse().context("the publisher says its port")?;
+    let port: u16 = line.trim().parse().context("the publisher did not print its port")?;
     let dedup = if args.dedup { ", 'mqtt.dedup.key' = 'seq'" } else { "" };
     let sql = format!(
         "CREATE TABLE t (device STRING, seq BIGINT, ts TIMESTAMP(3), temperature DOUBLE, topic STRING METADATA VIRTUAL)
@@ -87,7 +87,7 @@ fn plan(args: &Args) -> Result<()> {
     }
     let status = ingest.status()?;
     publisher.wait()?;
-    if status.success() { Ok(()) } else { bail!("the ingest process: {status}") }
+    if status.success() { Ok(()) } else { bail!("the ingest process has failed: {status}") }
 }
 
 fn ingest(args: &Args, source: &str) -> Result<()> {
@@ -145,7 +145,7 @@ fn ingest(args: &Args, source: &str) -> Result<()> {
     Ok(())
 }
 
-/// Speaks MQTT 5 as a broker to one client: as many messages at once as that takes, one for each acknowledgement.
+/// Acts as an MQTT 5 broker for one client: fills the client's in-flight window, then sends one message per acknowledgement.
 fn publish(args: &Args) -> Result<()> {
     pin(1);
     let listener = TcpListener::bind(("127.0.0.1", 0))?;

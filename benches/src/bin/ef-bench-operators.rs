@@ -1,7 +1,7 @@
-//! `ef-bench-operators [--events N] [--flink] [QUERY…]`: joins, first rows and OVER by `efctl run -p 2`, over files that are made
-//! here: events of the Nexmark benchmark, and readings of sensors. With `--flink` the same SQL by Flink (`benches/flink`) over
-//! the same files. Prints a JSON line for each: cpu-seconds of the engine's process for a million events, its start included
-//! (Flink's is left out), and peak RSS.
+//! `ef-bench-operators [--events N] [--flink] [QUERY…]`: measures joins, Top-N, deduplication and OVER windows with
+//! `efctl run -p 2`, on generated files of Nexmark events and sensor readings. With `--flink`, Flink (`benches/flink`)
+//! runs the same SQL on the same files. Prints a JSON line per query and engine: CPU seconds of the engine's process
+//! per million events, including startup (Flink's startup is excluded), and peak RSS.
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
@@ -16,20 +16,21 @@ use std::process::{Command, Stdio};
 
 #[derive(Parser)]
 struct Args {
-    /// So many readings, and so many of the benchmark: one of fifty is a person, three are auctions, the others bids
+    /// Number of sensor readings, and also of Nexmark events: out of 50 events, 1 is a person, 3 are auctions and the
+    /// rest are bids
     #[arg(long, default_value_t = 2_000_000)]
     events: u64,
-    /// Runs Flink as well; Maven fetches it at the first time
+    /// Also run Flink; Maven downloads it on first use
     #[arg(long)]
     flink: bool,
-    /// `memory` or `rocksdb`
+    /// State backend: `memory` or `rocksdb`
     #[arg(long, default_value = "memory")]
     backend: String,
-    /// Those of the list below by name; without any all of them
+    /// Names of the queries to run; by default all
     queries: Vec<String>,
 }
 
-/// Name, the columns of the result, and the query.
+/// For each query: its name, its result columns and its SQL.
 const QUERIES: &[(&str, &str, &str)] = &[
     (
         "q3",
@@ -99,7 +100,7 @@ fn efctl(work: &Path, sql: &str) -> Result<Figures> {
     process::wait(command.stdin(Stdio::null()).spawn().with_context(|| efctl.display().to_string())?)
 }
 
-/// Two files of equal times, one for each subtask of a source.
+/// Writes the readings to two files that cover the same time range, one per source subtask.
 fn readings(data: &Path, rows: u64) -> Result<()> {
     let all = BufReader::new(File::open(sensor::file(data, rows)?)?);
     std::fs::create_dir(data.join("reading"))?;
@@ -129,7 +130,7 @@ fn main() -> Result<()> {
             args.events
         );
     }
-    efctl(work.path(), &made).context("the input")?;
+    efctl(work.path(), &made).context("cannot generate the input")?;
     let line = |query: &str, engine: &str, figures: Figures| {
         let million = args.events as f64 / 1e6;
         json!({

@@ -1,12 +1,14 @@
-//! `ef-bench-program [--efctl PATH] [--runtime PATH] [--only run|program] [--ekuiper DIR]`: what a job weighs and needs as a
-//! program of its own (`efctl build`) and in `efctl run`, as a table. The job reads JSON, filters, and aggregates 5 s windows for
-//! each device, with `--state-dir`. Messages have QoS 1 and come from 100 devices. A megabyte has 1,000,000 bytes.
+//! `ef-bench-program [--efctl PATH] [--runtime PATH] [--only run|program] [--ekuiper DIR]`: prints a table of the size
+//! and resource use of a job as a standalone binary (`efctl build`) and in `efctl run`. The job reads JSON, filters,
+//! and aggregates 5 s windows per device, with `--state-dir`. Messages have QoS 1 and come from 100 devices. A megabyte
+//! is 1,000,000 bytes.
 //!
-//! - `live`: 20,000 messages a second through Mosquitto, results back to it. eKuiper gets the same.
-//! - `busy`: 100,000 messages a second, results to files. The broker is a thread of this process: Mosquitto would take a core.
+//! - `live`: 20,000 messages per second through Mosquitto, with results published back to it. eKuiper gets the same load.
+//! - `busy`: 100,000 messages per second, results to files. The broker is a thread of this process, because Mosquitto
+//!   would use a whole core.
 //! - `backlog`: the same broker sends as fast as the job acknowledges, until the job has ended. The job has one core.
-//! - `file`: the sensor file of `ef-bench`, with 1000 devices; as there, the results go nowhere. The job has one core.
-//! - `files`: the same with the results, one for every five rows, written to files.
+//! - `file`: the sensor file of `ef-bench`, with 1000 devices; the results are discarded, as in `ef-bench`. The job has one core.
+//! - `files`: like `file`, but the results, one for every five rows, are written to files.
 //! - `start`: the median time from the start of the process to the first result of 1000 rows on standard output,
 //!   without `--state-dir`.
 
@@ -40,7 +42,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Parser)]
 struct Args {
-    /// By default the one beside this program
+    /// Path of efctl; by default it is taken from the directory of this binary
     #[arg(long)]
     efctl: Option<PathBuf>,
     /// Passed to `efctl build`
@@ -53,13 +55,13 @@ struct Args {
     ekuiper: Option<PathBuf>,
     #[arg(long, value_delimiter = ',', default_value = "live,busy,backlog,file,files,start")]
     measure: Vec<Measure>,
-    /// Length of `live` and `busy`; the default includes a checkpoint
+    /// Duration of `live` and `busy` in seconds; the default is long enough to include a checkpoint
     #[arg(long, default_value_t = 12)]
     seconds: u64,
-    /// Messages a second of `live`
+    /// Messages per second in `live`
     #[arg(long, default_value_t = 20_000)]
     rate: u64,
-    /// `live` with MQTT 3.1.1, and so many messages under way
+    /// Run `live` with MQTT 3.1.1 and this many messages in flight
     #[arg(long)]
     window: Option<u16>,
     /// Where the generated input file is kept between runs
@@ -83,7 +85,7 @@ enum Measure {
     Start,
 }
 
-/// Labels of the table's lines, each with its figure.
+/// One column of the result table: the label and the value of each row.
 type Figures = Vec<(String, String)>;
 
 fn main() -> Result<()> {
@@ -116,7 +118,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// One measurement of one way to run the job.
+/// One measurement of the job in one run mode.
 struct Bench<'a> {
     args: &'a Args,
     efctl: &'a Path,
@@ -149,7 +151,7 @@ impl Bench<'_> {
         self.summary(&mut job)?;
         let mut figures = memory_figures("busy", &memory);
         figures.push(("busy: messages a second".into(), format!("{:.0}", count as f64 / elapsed)));
-        figures.push(("busy: processor time of a message, µs".into(), format!("{:.2}", cpu * 1e6 / count as f64)));
+        figures.push(("busy: CPU time per message, µs".into(), format!("{:.2}", cpu * 1e6 / count as f64)));
         Ok(figures)
     }
 
@@ -168,7 +170,7 @@ impl Bench<'_> {
     fn file(&self, what: &str, sink: &str) -> Result<Figures> {
         let data = self.args.data.clone().unwrap_or_else(|| std::env::temp_dir().join("ef-bench"));
         let input = std::path::absolute(sensor::file(&data, FILE_ROWS)?)?;
-        // The file is to be in the page cache.
+        // Read the file once to load it into the page cache.
         std::io::copy(&mut std::fs::File::open(&input)?, &mut std::io::sink())?;
         let program = self.prepare(&sql::pump(&sql::files(&input.to_string_lossy()), "STDDEV_POP", sink))?;
         let (started, mut memory) = (Instant::now(), Memory::default());
@@ -199,7 +201,7 @@ impl Bench<'_> {
         Ok(vec![("start to first row, ms".into(), format!("{:.1}", times[STARTS / 2].as_secs_f64() * 1e3))])
     }
 
-    /// A job from this process as its broker to files.
+    /// Starts a job that subscribes to this process as its MQTT broker and writes to files.
     fn subscribed(&self, one_core: bool) -> Result<(Process, Subscriber)> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
         let source = sql::topic(listener.local_addr()?.port(), "sensors/#");
@@ -212,7 +214,7 @@ impl Bench<'_> {
         sql::files(&self.home.join("out").to_string_lossy())
     }
 
-    /// Writes the job's text, and returns the program that runs it.
+    /// Writes the job's SQL to a file and returns the binary that runs it.
     fn prepare(&self, text: &str) -> Result<PathBuf> {
         let (file, program) = (self.home.join("job.sql"), self.home.join("pump"));
         std::fs::write(&file, text)?;
@@ -253,16 +255,16 @@ impl Bench<'_> {
         Process::start("job", command, self.home)
     }
 
-    /// Waits for the end of a job that must not fail.
+    /// Waits for the job to exit successfully and returns its summary.
     fn summary(&self, job: &mut Process) -> Result<Value> {
-        // Shorter than the pauses of `wait`, because the end of a backlog is timed.
+        // Poll more often than `wait` does, because the `backlog` measurement times the exit.
         let (started, mut status) = (Instant::now(), job.ended());
         while status.is_none() && started.elapsed() < PATIENCE {
             std::thread::sleep(SAMPLE / 10);
             status = job.ended();
         }
         let is_good = matches!(status.and_then(|status| status.code()), Some(0 | 130));
-        ensure!(is_good, "the job has not ended well: {status:?}\n{}", job.tail(10));
+        ensure!(is_good, "the job did not exit successfully: {status:?}\n{}", job.tail(10));
         Ok(serde_json::from_slice(&std::fs::read(self.home.join("summary.json"))?)?)
     }
 }
@@ -274,13 +276,13 @@ fn kuiper(args: &Args, built: &Path) -> Result<Figures> {
     Live::measure(args, &broker, kuiper.process.pid())?.figures(kuiper.program_bytes, kuiper.rows()?)
 }
 
-/// What an engine needs for messages from Mosquitto.
+/// The resources that an engine uses to process messages from Mosquitto.
 struct Live {
     messages: u64,
     idle: Memory,
     busy: Memory,
     cpu_seconds: f64,
-    /// From the first message until the engine has come to rest.
+    /// Time from the first message until the engine is idle again.
     elapsed: Duration,
 }
 
@@ -292,7 +294,7 @@ impl Live {
         let (started, before) = (Instant::now(), cpu_seconds(pid)?);
         let busy = sampled(pid, || {
             broker.publish(count, args.rate, &mut |out, number, pkid| messages.write(out, number, pkid))?;
-            // An engine that has fallen behind pays for the rest, too.
+            // Wait until the engine is idle, so that the CPU time to catch up on a backlog is counted too.
             loop {
                 let then = cpu_seconds(pid)?;
                 std::thread::sleep(Duration::from_millis(300));
@@ -307,17 +309,17 @@ impl Live {
     fn figures(&self, program_bytes: u64, (read, written): (u64, u64)) -> Result<Figures> {
         ensure!(read == self.messages, "the engine has read {read} of {} messages", self.messages);
         Ok(vec![
-            ("size of the program, MB".into(), megabytes(program_bytes)),
+            ("size of the binary, MB".into(), megabytes(program_bytes)),
             ("live: memory before the first message, MB".into(), megabytes(self.idle.resident_bytes)),
             ("live: memory, MB".into(), megabytes(self.busy.resident_bytes)),
-            ("live: processor time of a message, µs".into(), format!("{:.2}", self.cpu_seconds * 1e6 / read as f64)),
+            ("live: CPU time per message, µs".into(), format!("{:.2}", self.cpu_seconds * 1e6 / read as f64)),
             ("live: seconds until all were read".into(), format!("{:.1}", self.elapsed.as_secs_f64())),
             ("live: rows of the result".into(), written.to_string()),
         ])
     }
 }
 
-/// The memory of a process while `work` runs on another thread.
+/// Samples the memory use of a process while `work` runs on another thread.
 fn sampled(pid: u32, work: impl FnOnce() -> Result<()> + Send) -> Result<Memory> {
     std::thread::scope(|scope| {
         let (working, mut memory) = (scope.spawn(work), Memory::default());
@@ -343,11 +345,12 @@ fn memory_figures(what: &str, memory: &Memory) -> Figures {
 }
 
 fn speed_figures(what: &str, summary: &Value, elapsed: Duration, memory: &Memory) -> Result<Figures> {
-    let (rows, cpu) = (rows(summary, "sources") as f64, summary["cpu_seconds"].as_f64().context("no processor time")?);
+    let (rows, cpu) =
+        (rows(summary, "sources") as f64, summary["cpu_seconds"].as_f64().context("the summary has no CPU time")?);
     let name = what.split(':').next().unwrap_or(what);
     Ok(vec![
         (format!("{what} a second on one core"), format!("{:.0}", rows / elapsed.as_secs_f64())),
-        (format!("{what} a second of processor time"), format!("{:.0}", rows / cpu)),
+        (format!("{what} per second of CPU time"), format!("{:.0}", rows / cpu)),
         (format!("{name}: memory (highest VmRSS), MB"), megabytes(memory.resident_bytes)),
         (format!("{name}: heap and stacks (RssAnon), MB"), megabytes(memory.anonymous_bytes)),
     ])
@@ -357,7 +360,7 @@ fn megabytes(bytes: u64) -> String {
     format!("{:.2}", bytes as f64 / 1e6)
 }
 
-/// A table in Markdown with the lines of the first column.
+/// Prints a Markdown table. The first column determines the rows.
 fn print(columns: &[(&str, Figures)]) {
     let names: Vec<&str> = columns.iter().map(|(name, _)| *name).collect();
     println!("| | {} |\n|---|{}", names.join(" | "), "---|".repeat(names.len()));

@@ -1,8 +1,8 @@
-//! `ef-bench-recovery [--keys N] [--changed PERCENT]`: what a large state costs when little of it changes, and when its worker
-//! dies. A real coordinator and workers with one slot each, on this machine; one task counts rows by key in RocksDB,
-//! each key with a kilobyte that does not compress. Measured: bytes and time of a checkpoint of everything; new bytes of
-//! those that take in a change of some keys; of those while nothing changes; and how long after kill -9 of the worker new
-//! rows come to be seen in the output, from a checkpoint of the restored job. Prints one JSON line.
+//! `ef-bench-recovery [--keys N] [--changed PERCENT]`: measures incremental checkpoints of a large state, and recovery
+//! when its worker dies. Runs a real coordinator and single-slot workers on this machine. One task counts rows by key
+//! in RocksDB, with an incompressible kilobyte per key. Measured: size and duration of a full checkpoint; new bytes of
+//! the checkpoints after some keys change, and while nothing changes; and the time from `kill -9` of the worker until a
+//! checkpoint of the restored job publishes new output rows. Prints one JSON line.
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
@@ -17,13 +17,13 @@ use std::time::{Duration, Instant};
 struct Args {
     #[arg(long, default_value_t = 1_000_000)]
     keys: u64,
-    /// Of the keys, spread evenly
+    /// Percentage of the keys that change, spread evenly
     #[arg(long, default_value_t = 1.0)]
     changed: f64,
-    /// Times that the worker that runs the job is killed; there is one worker more
+    /// How many times the job's worker is killed; the cluster has one worker more than this
     #[arg(long, default_value_t = 3)]
     kills: u32,
-    /// Of each worker
+    /// Memory of each worker in MB
     #[arg(long, default_value_t = 512)]
     memory_mb: u64,
 }
@@ -56,7 +56,7 @@ INSERT INTO output SELECT id, n FROM (
     )
 }
 
-/// What the job is fed, and what it has shown of that.
+/// The benchmark job, with its input and output directories.
 struct Job {
     client: Client,
     id: String,
@@ -84,7 +84,7 @@ impl Job {
         Ok(self.client.list_checkpoints(request).await?.checkpoints)
     }
 
-    /// The completed checkpoints since this epoch, once `count` of them have completed.
+    /// Waits until `count` checkpoints after `epoch` have completed, and returns the completed ones.
     async fn completed_after(&self, epoch: u64, count: usize) -> Result<Vec<Checkpoint>> {
         let began = now();
         loop {
@@ -101,7 +101,7 @@ impl Job {
         }
     }
 
-    /// Bytes of the output that can be seen.
+    /// Size of the published output files in bytes.
     fn shown(&self) -> Result<u64> {
         let mut bytes = 0;
         for entry in std::fs::read_dir(self.directory.join("out"))? {
@@ -121,7 +121,10 @@ impl Job {
                 return Ok(shown);
             }
             if began.elapsed() > PATIENCE {
-                bail!("nothing comes out: {:?}", self.client.list_jobs(ListJobsRequest {}).await?.jobs.first());
+                bail!(
+                    "the job produces no output: {:?}",
+                    self.client.list_jobs(ListJobsRequest {}).await?.jobs.first()
+                );
             }
             tokio::time::sleep(LOOK).await;
         }
@@ -153,7 +156,7 @@ async fn bench(args: Args) -> Result<()> {
     job.feed(0..args.keys)?;
     job.client.submit(request).await?;
 
-    // All keys are there when the output stands still and a checkpoint has new bytes no more.
+    // All keys are in the state once the output stops growing and checkpoints no longer add new bytes.
     let mut last = 0;
     let (full, idle) = loop {
         let found = job.completed_after(last, 3).await?;
@@ -166,7 +169,7 @@ async fn bench(args: Args) -> Result<()> {
         }
     };
 
-    // A change of some keys.
+    // Update a share of the keys.
     let every = (100.0 / args.changed).round() as u64;
     job.feed((0..args.keys).step_by(every as usize))?;
     let mut took_in = Vec::new();
@@ -181,14 +184,19 @@ async fn bench(args: Args) -> Result<()> {
     }
     let changed_bytes: u64 = took_in.iter().map(|checkpoint| checkpoint.new_bytes).sum();
 
-    // The worker that runs it is killed, and another one takes over.
+    // Kill the worker that runs the job; another worker takes over.
     let mut recovered_ms = Vec::new();
     for kill in 0..args.kills {
         let workers = job.client.list_workers(ListWorkersRequest {}).await?.workers;
         let busy = workers.iter().find(|worker| worker.slots_free < worker.slots && worker.state == "READY");
         let busy = busy.context("no worker runs the job")?.id.clone();
         let before = job.shown()?;
-        let pid = cluster.processes().into_iter().find(|(name, _)| *name == busy).context("not one of ours")?.1;
+        let pid = cluster
+            .processes()
+            .into_iter()
+            .find(|(name, _)| *name == busy)
+            .context("the worker is not a process of this cluster")?
+            .1;
         kill_9(pid)?;
         let killed = now();
         job.feed((0..10).map(|id| id + u64::from(kill)))?;

@@ -1,8 +1,10 @@
-//! `ef-bench-sites [--sites N] [--rows-per-second R] [--seconds S]`: one `efctl serve` above simulated sites. Each has a control
-//! stream of its own, takes the text of a job, and reports. With a rate, each also sends sensor rows through a bridge with a log
-//! of its own, which windows in the cloud count. Prints one JSON line: the cloud's share of one core, and its memory over time.
+//! `ef-bench-sites [--sites N] [--rows-per-second R] [--seconds S]`: one `efctl serve` as the parent of simulated
+//! sites. Each site has its own control stream, receives a job's SQL, and reports its status. With a rate, each also
+//! sends sensor rows through a bridge with its own log, and the cloud counts them in windows. Prints one JSON line: the
+//! cloud's share of one core, and its memory use over time.
 //!
-//! `ef-bench-sites --gateway`: a real gateway instead, before and while it runs the pumps of `efctl demo` with their model.
+//! `ef-bench-sites --gateway`: measures a real gateway instead, before and while it runs the pump job of `efctl demo`
+//! with its model.
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
@@ -37,10 +39,10 @@ use tonic::transport::Endpoint;
 struct Args {
     #[arg(long, default_value_t = 200)]
     sites: usize,
-    /// Rows that each site sends a second
+    /// Rows per second that each site sends
     #[arg(long, default_value_t = 0)]
     rows_per_second: u64,
-    /// How long to measure, once all sites run the job and have run it for a while
+    /// Seconds to measure, after all sites run the job and have warmed up
     #[arg(long, default_value_t = 60)]
     seconds: u64,
     #[arg(long)]
@@ -48,7 +50,7 @@ struct Args {
 }
 
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Windows and checkpoints have become regular then.
+/// Time until windows and checkpoints reach a steady state.
 const WARM_UP: Duration = Duration::from_secs(15);
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -87,7 +89,7 @@ fn gateway(args: &Args, scratch: &Path) -> Result<()> {
     Ok(())
 }
 
-/// What the simulated sites have heard.
+/// The messages that the simulated sites have received from the cloud.
 #[derive(Default)]
 struct Heard {
     welcomes: AtomicUsize,
@@ -104,11 +106,11 @@ async fn sites(args: &Args, scratch: &Path) -> Result<()> {
     }
     until(args.sites, &heard.welcomes).await?;
     let client = Client::connect(&url, false)?;
-    // Each site sends the same rows, for longer than is measured; a tenth of the file is left out by the query.
+    // Each site sends the same rows, for longer than the measurement lasts. The query filters out a tenth of the file.
     let seconds = args.seconds + 3 * WARM_UP.as_secs();
     let file = sensor::file(scratch, seconds * args.rows_per_second.max(1) * 5 / 4)?;
     let sql = sql::sensor(&file.to_string_lossy(), "tumble").context("a query")?;
-    // Sites send rows, and not partial results, where different values are counted.
+    // COUNT(DISTINCT) makes the sites send rows instead of partial aggregates.
     let sql = sql.replace("COUNT(*)", "COUNT(DISTINCT ts)").replace("'filesystem'", "'filesystem', 'tier' = 'gateway'");
     let sql = format!("SET 'execution.checkpointing.interval' = '1 s';\n{sql}");
     client.submit(SubmitRequest { sql, name: "fleet".into(), ..SubmitRequest::default() }).await?;
@@ -117,9 +119,9 @@ async fn sites(args: &Args, scratch: &Path) -> Result<()> {
         let (sites, rate) = (args.sites, args.rows_per_second);
         let (heard, directory) = (heard.clone(), scratch.join("sites"));
         std::thread::spawn(move || {
-            // The measurement sees that no rows come.
+            // Only print the error: the measurement fails anyway when no rows arrive.
             if let Err(error) = send(sites, rate, &heard, &address, &directory) {
-                eprintln!("the sites: {error:#}");
+                eprintln!("the simulated sites have failed: {error:#}");
             }
         });
     }
@@ -137,7 +139,7 @@ async fn sites(args: &Args, scratch: &Path) -> Result<()> {
     }
     let arrived = rows().await? - from;
     if arrived == 0 && args.rows_per_second > 0 {
-        bail!("no rows have come");
+        bail!("no rows have arrived");
     }
     let line = json!({
         "bench": "sites", "sites": args.sites, "rows_per_second": (arrived as f64 / elapsed) as u64,
@@ -151,7 +153,7 @@ async fn until(wanted: usize, count: &AtomicUsize) -> Result<()> {
     let began = now();
     while count.load(Ordering::Relaxed) < wanted {
         if began.elapsed() > PATIENCE {
-            bail!("{} of {wanted} sites have come so far", count.load(Ordering::Relaxed));
+            bail!("timed out with {} of {wanted} sites ready", count.load(Ordering::Relaxed));
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -164,7 +166,7 @@ fn name(number: usize) -> String {
 
 /// The control stream of a site.
 async fn site(url: String, number: usize, heard: Arc<Heard>) -> Result<()> {
-    // Sites that lose their parent dial again within seconds, not within one.
+    // Stagger the connections: real sites that lose their parent reconnect over several seconds, not all at once.
     tokio::time::sleep(Duration::from_millis(number as u64)).await;
     let (reports, sent) = mpsc::channel(4);
     let report = |body| SiteReport { body: Some(body) };
@@ -217,10 +219,10 @@ impl ModelInspector for NoModels {
     }
 }
 
-/// Runs the lower ends of the bridge of all sites, each with a checkpoint every second.
+/// Runs the bridge senders of all sites, each with a checkpoint every second.
 fn send(sites: usize, rate: u64, heard: &Heard, address: &str, directory: &Path) -> Result<()> {
-    let request = heard.text.get().context("a text")?;
-    let part = request.part.clone().context("a part of the job")?;
+    let request = heard.text.get().context("the sites have not received the SQL")?;
+    let part = request.part.clone().context("the request has no site part")?;
     let tiers = part.tiers.iter().filter_map(|tier| Tier::parse(tier)).collect();
     let cut = Cut {
         job: part.job,

@@ -1,9 +1,8 @@
-//! `ef-bench-uplink [--partial] [--digits N] [--seconds S]`: what one site sends to the cloud, as a share of the JSON that it
-//! reads. Twenty pumps with four sensors each, 200 readings a second; the cloud computes windows of five seconds and of five
-//! minutes over them. Prints one JSON line.
+//! `ef-bench-uplink [--partial] [--digits N] [--seconds S]`: measures the bytes that one site sends to the cloud, as a
+//! share of the JSON that it reads. The input is twenty pumps with four sensors each, 200 readings per second; the
+//! cloud computes five-second and five-minute windows over them. Prints one JSON line.
 //!
-//! `ef-bench-uplink --idle [--outputs N] [--seconds S]`: what a site costs on its link while nothing happens, with the heads of
-//! TLS, TCP and IP.
+//! `ef-bench-uplink --idle [--outputs N] [--seconds S]`: measures the traffic of an idle site, including TLS, TCP and IP headers.
 
 use anyhow::{Context, Result};
 use clap::Parser;
@@ -21,18 +20,18 @@ use std::time::Duration;
 
 #[derive(Parser)]
 struct Args {
-    /// The site sends partial results of the windows, and not the rows
+    /// The site sends partial window aggregates instead of rows
     #[arg(long)]
     partial: bool,
-    /// Digits behind the point; 17: as many as a DOUBLE has
+    /// Decimal places of the values; 17 means the full precision of a DOUBLE
     #[arg(long, default_value_t = 3)]
     digits: u32,
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// No rows at all; as root, and for some minutes
+    /// Measure a site that sends no rows; needs root and takes several minutes
     #[arg(long)]
     idle: bool,
-    /// Tables in the cloud that the idle site writes; 0: it has no job
+    /// Number of cloud tables that the idle site's job writes; 0 means no job
     #[arg(long, default_value_t = 1, requires = "idle")]
     outputs: usize,
 }
@@ -41,7 +40,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const ROWS_PER_SECOND: u64 = 200;
 const PUMPS: u64 = 20;
 
-/// `late.table` makes the cloud judge which rows are late, so that it needs all of them.
+/// With `late.table` the cloud decides which rows are late, so the site must send all rows.
 const SQL: &str = "
     SET 'execution.checkpointing.interval' = '1 s';
     CREATE TABLE readings (pump BIGINT, ts TIMESTAMP(3), vibration DOUBLE, temperature DOUBLE, pressure DOUBLE, flow DOUBLE,
@@ -93,7 +92,7 @@ fn main() -> Result<()> {
         json_bytes += write(&readings, second, args.digits, &mut rng)?;
         std::thread::sleep(SECOND);
     }
-    // The last checkpoint, and what it sends.
+    // Wait for the last checkpoint and for its rows to be sent.
     std::thread::sleep(3 * SECOND);
     let sent = proxy.passed(Direction::ToServer) - before;
     let line = json!({
@@ -112,7 +111,7 @@ async fn until_the_site_runs(address: &str) -> Result<()> {
     Ok(())
 }
 
-/// The readings of one second, as a file that appears whole.
+/// Writes one second of readings to a file that appears atomically.
 fn write(directory: &Path, second: u64, digits: u32, rng: &mut SmallRng) -> Result<usize> {
     let mut text = String::new();
     for row in 0..ROWS_PER_SECOND {

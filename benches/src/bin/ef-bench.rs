@@ -1,5 +1,6 @@
-//! `ef-bench {sensor|nexmark|keys|join} --query Q --rows N [-p N]`: runs one workload in this process by the same code as
-//! `efctl run`, and prints one JSON line: rows/s, cpu-seconds of the whole process per million rows, peak RSS.
+//! `ef-bench {sensor|nexmark|keys|join} --query Q --rows N [-p N]`: runs one workload in this process, with the same
+//! code as `efctl run`, and prints one JSON line: rows/s, CPU seconds of the whole process per million rows, and peak
+//! RSS.
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
@@ -9,7 +10,7 @@ use ef_client::resources::usage;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// As in efctl.
+/// The same allocator as in efctl.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -24,16 +25,16 @@ struct Args {
     rows: u64,
     #[arg(short, long, default_value_t = 1)]
     parallelism: u32,
-    /// Distinct keys of `keys` and `join`
+    /// Number of distinct keys in the `keys` and `join` workloads
     #[arg(long, default_value_t = 10_000_000)]
     keys: u64,
-    /// memory or rocksdb
+    /// State backend: memory or rocksdb
     #[arg(long, default_value = "memory")]
     backend: String,
-    /// Checkpoint interval, as in '1 s'; none unless given
+    /// Checkpoint interval, such as '1 s'; by default no checkpoints
     #[arg(long)]
     checkpoint: Option<String>,
-    /// Memory for state, as in 256mb
+    /// Memory for state, such as 256mb
     #[arg(long)]
     memory: Option<String>,
     /// Where the generated input file is kept between runs
@@ -46,7 +47,7 @@ fn main() -> Result<()> {
     let data = args.data.clone().unwrap_or_else(|| std::env::temp_dir().join("ef-bench"));
     let text = match args.workload.as_str() {
         "sensor" => {
-            let path = sensor::file(&data, args.rows).context("cannot make the sensor file")?;
+            let path = sensor::file(&data, args.rows).context("cannot create the sensor file")?;
             sql::sensor(&path.to_string_lossy(), &args.query)
         }
         "nexmark" => sql::nexmark(args.rows, &args.query),

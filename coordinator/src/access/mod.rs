@@ -1,4 +1,5 @@
-//! Callers, and what each call needs. Pure; `api` identifies the caller, the leader applies the patterns of job names.
+//! Authorization: callers, and the permission that each call requires. No I/O: `api` identifies the caller, and the
+//! leader applies the job name patterns.
 
 mod table;
 
@@ -9,15 +10,15 @@ use ef_proto::place::fits;
 use ef_tls::Role;
 use serde::{Deserialize, Serialize};
 
-/// What a person may do; each includes those before it.
+/// A user's role. Each role includes the permissions of those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Level {
-    /// Sees jobs and workers.
+    /// Can view jobs and workers.
     Viewer,
-    /// Submits, changes and ends jobs. SQL reads and writes what the workers can reach.
+    /// Can submit, change and stop jobs. A job's SQL can read and write anything that the workers can reach.
     Operator,
-    /// Lets people and machines in.
+    /// Can grant access to users and machines.
     Admin,
 }
 
@@ -37,11 +38,11 @@ impl Level {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Right {
-    /// The caller has not said who it is.
+    /// The caller is not authenticated.
     Nobody,
     Person(Level),
     Member(Role),
-    /// This process, the owner of its data directory, and where no login is asked everybody.
+    /// Full access: this process, the owner of its data directory, or any caller if no login is required.
     Local,
 }
 
@@ -49,29 +50,29 @@ pub enum Right {
 pub struct Caller {
     pub name: String,
     pub right: Right,
-    /// Patterns of the names of jobs that it may see and change; none: all.
+    /// Name patterns of the jobs that the caller may see and change. Empty means all jobs.
     pub jobs: Vec<String>,
-    /// What it is known by: the id of its token, or the hash of the key of its certificate.
+    /// The credential that authenticated the caller: its token's id, or the hash of its certificate's key.
     pub proof: String,
-    /// Names this call in the log.
+    /// The request id of this call, used in the log.
     pub call: String,
 }
 
-/// What a caller is told who has shown nothing. `efctl` puts the address in the place of `URL`.
+/// The error message for a caller without credentials. `efctl` replaces `URL` with the address.
 pub const UNKNOWN: &str = "the caller is not known; log in with `efctl login URL`";
 
-/// The name of a site's own steward, which carries out what the coordinator above wants.
+/// The caller name of a site's own reconciler, which applies the state that the parent coordinator requests.
 pub const PARENT: &str = "the parent";
 
-/// What a call needs.
+/// The permission that a call requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
     Nothing,
     Level(Level),
-    /// An operator of all jobs, because it concerns all of them.
+    /// The operator role without job patterns, because the call affects all jobs.
     EveryJob,
     Member(Role),
-    /// Any machine of the cluster.
+    /// The certificate of any worker or site of the cluster.
     Machine,
 }
 
@@ -80,7 +81,7 @@ impl Caller {
         Caller { name: name.into(), right: Right::Local, jobs: Vec::new(), proof: String::new(), call: String::new() }
     }
 
-    /// The name of its role. None: it has not said who it is.
+    /// The name of the caller's role. None if the caller is not authenticated.
     pub fn role(&self) -> Option<&'static str> {
         match self.right {
             Right::Nobody => None,
@@ -90,7 +91,7 @@ impl Caller {
         }
     }
 
-    /// Whether a job of this name exists for the caller.
+    /// Whether a job with this name is visible to the caller.
     pub fn sees(&self, job: &str) -> bool {
         self.jobs.is_empty() || self.jobs.iter().any(|pattern| fits(pattern, job))
     }
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn each_caller_may_do_what_its_role_says_and_no_more() {
+    fn each_caller_has_exactly_the_permissions_of_its_role() {
         for (who, allowed) in [
             (caller(Right::Nobody, &[]), "x......."),
             (caller(Right::Person(Level::Viewer), &[]), "xx......"),
@@ -170,9 +171,9 @@ mod tests {
     }
 
     #[test]
-    fn every_method_has_a_row_and_no_row_is_left_over() {
+    fn permission_table_matches_grpc_methods() {
         for method in ef_proto::wire::METHODS {
-            // Workers serve it to each other.
+            // Only workers serve this method, to each other.
             let served = !method.starts_with("/edgeflow.exchange.");
             assert_eq!(
                 needs(method).is_some(),
@@ -187,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_say_which_jobs_are_seen() {
+    fn job_patterns_limit_visible_jobs() {
         let some = caller(Right::Person(Level::Operator), &["plant-a/*", "hot"]);
         assert!(some.sees("plant-a/pumps") && some.sees("hot") && !some.sees("plant-b/pumps") && !some.sees("hotter"));
         assert!(caller(Right::Person(Level::Viewer), &[]).sees("anything"));

@@ -1,16 +1,16 @@
-//! The table of permissions: what each gRPC method needs. A method without a row is refused. Routes of the HTTP API have
-//! theirs beside their path, in `api/http/routes.rs`.
+//! The permission that each gRPC method requires. A method that is not listed is refused. HTTP routes list their
+//! permission next to their path, in `api/http/routes.rs`.
 
 use super::{Level, Needs};
 use ef_tls::Role;
 
 pub(super) const CALLS: &[(Needs, &[&str])] = &[
-    // Its own token, certificate or key says enough.
+    // These methods check the token, certificate or key themselves.
     (Needs::Nothing, &["/edgeflow.access.v1.Access/Enrol", "/edgeflow.access.v1.Access/WhoAmI"]),
     (Needs::Member(Role::Worker), &["/edgeflow.agent.v1.Agents/Session"]),
     (Needs::Member(Role::Site), &["/edgeflow.control.v1.Sites/Link", "/edgeflow.control.v1.Sites/Plan"]),
     (Needs::Member(Role::Site), &["/edgeflow.control.v1.SiteModels/Follow", "/edgeflow.control.v1.SiteModels/Fetch"]),
-    // Rows of sites and of this place, on their way up.
+    // Carries rows from sites and from local workers to the next tier.
     (Needs::Machine, &["/edgeflow.bridge.v1.Bridge/Link"]),
     (
         Needs::Level(Level::Viewer),
@@ -39,7 +39,7 @@ pub(super) const CALLS: &[(Needs, &[&str])] = &[
     (
         Needs::Level(Level::Operator),
         &[
-            // It plans whatever SQL it is given, which takes time and memory.
+            // Explain plans arbitrary SQL, which costs time and memory.
             "/edgeflow.control.v1.Control/Explain",
             "/edgeflow.control.v1.Control/Submit",
             "/edgeflow.control.v1.Control/StopJob",
@@ -52,7 +52,7 @@ pub(super) const CALLS: &[(Needs, &[&str])] = &[
         ],
     ),
     (Needs::EveryJob, &["/edgeflow.control.v1.Control/CordonWorker", "/edgeflow.control.v1.Control/DrainWorker"]),
-    // Any job may score with a model.
+    // Any job may use a model, so changing one affects all jobs.
     (Needs::EveryJob, &["/edgeflow.control.v1.Models/Register", "/edgeflow.control.v1.Models/ChangeModel"]),
     (
         Needs::Level(Level::Admin),
@@ -62,7 +62,7 @@ pub(super) const CALLS: &[(Needs, &[&str])] = &[
             "/edgeflow.access.v1.Access/RevokeToken",
             "/edgeflow.access.v1.Access/ListMembers",
             "/edgeflow.access.v1.Access/RevokeMember",
-            // It revokes the site, too.
+            // Deleting a site also revokes its certificate.
             "/edgeflow.control.v1.Control/DeleteSite",
             "/edgeflow.access.v1.Access/ReplaceRoot",
             "/edgeflow.access.v1.Access/Audit",
@@ -70,7 +70,7 @@ pub(super) const CALLS: &[(Needs, &[&str])] = &[
     ),
 ];
 
-/// None: the call is not in the table, and is refused.
+/// Returns the permission that a method requires. None if the method is not in the table and must be refused.
 pub fn needs(method: &str) -> Option<Needs> {
     CALLS.iter().find(|(_, calls)| calls.contains(&method)).map(|(needs, _)| *needs)
 }

@@ -1,4 +1,4 @@
-//! The gRPC service of joining, tokens, members, the authority and the record of changes.
+//! The gRPC service for enrolment, tokens, members, the certificate authority and the audit log.
 
 use super::ask::ask;
 use super::{guard, limits};
@@ -21,15 +21,15 @@ use tonic::{Request, Response, Status};
 
 type Result<T> = std::result::Result<Response<T>, Status>;
 
-/// Lines of the record on their way to one reader.
+/// Number of audit log lines buffered for one reader.
 const AHEAD: usize = 64;
 
 #[derive(Clone)]
 pub struct Access {
     pub handle: Handle,
-    /// None: no listener uses TLS, so nobody can join and no token is asked for.
+    /// None if no listener uses TLS; then no machine can join and no token is required.
     pub security: Option<Arc<Security>>,
-    /// The file of the record of changes.
+    /// Path of the audit log.
     pub audit: Option<PathBuf>,
 }
 
@@ -40,8 +40,8 @@ impl Access {
 
     fn security(&self) -> std::result::Result<&Arc<Security>, Error> {
         self.security.as_ref().ok_or_else(|| {
-            let message = "this coordinator works without TLS: nobody has to log in or to join; it uses TLS when --listen \
-                           is an address that other machines reach";
+            let message = "this coordinator works without TLS, so there is no login and no joining; it uses TLS when \
+             --listen is an address that other machines reach";
             Error::new(Code::Conflict, message)
         })
     }
@@ -75,7 +75,7 @@ fn check_member(role: Role, name: &str) -> std::result::Result<(), Error> {
     }
 }
 
-/// The caller of a request.
+/// Describes the caller of a request. Fails if the caller is not authenticated.
 pub(super) fn who(handle: &Handle, security: Option<&Security>) -> std::result::Result<Caller, Error> {
     let caller = handle.caller();
     let role = caller.role().ok_or_else(|| Error::new(Code::Denied, UNKNOWN))?.into();
@@ -116,7 +116,7 @@ impl access_server::Access for Access {
             revoked: false,
         });
         let enrol = Ask::Enrol { member, hash, proven };
-        // Recorded first: a token's last use cannot bring two certificates.
+        // Record the enrolment before issuing the certificate, so that a token's last use cannot yield two certificates.
         let member = ask!(handle, enrol, Answer::Enrolled(member) => member)?;
         Ok(Response::new(security.issue(&member, &request.public_key)?))
     }
@@ -135,17 +135,21 @@ impl access_server::Access for Access {
         let grants = match (Level::parse(&named), Role::parse(&named)) {
             (Some(level), _) => {
                 if name.is_empty() {
-                    return Err(
-                        Error::invalid("a token for a person needs a name, which stands beside each change").into()
-                    );
+                    return Err(Error::invalid(
+                        "a token for a person needs a name, which the audit log records with each change",
+                    )
+                    .into());
                 }
                 if uses != 0 {
                     return Err(
-                        Error::invalid("a person calls as often as needed; `uses` is for tokens of machines").into()
+                        Error::invalid("a person's token has no use limit; `uses` is for tokens of machines").into()
                     );
                 }
                 if level == Level::Admin && !jobs.is_empty() {
-                    return Err(Error::invalid("an admin lets others in, so patterns of jobs cannot bind it").into());
+                    return Err(Error::invalid(
+                        "an admin can grant access to others, so an admin token cannot be limited by job patterns",
+                    )
+                    .into());
                 }
                 for pattern in &jobs {
                     limits::named("pattern of jobs", pattern)?;
@@ -153,7 +157,7 @@ impl access_server::Access for Access {
                 Grants::Call { name, level, jobs }
             }
             (None, Some(role @ (Role::Worker | Role::Site))) => {
-                // With certificates from outside there is nothing to join by.
+                // Fails with externally issued certificates: without the built-in authority, machines cannot join by token.
                 security.old_root()?;
                 let unknown =
                     || Error::invalid(format!("tier `{tier}`; device, gateway, regional and cloud are accepted"));
@@ -208,7 +212,7 @@ impl access_server::Access for Access {
         Ok(Response::new(self.describe(&handle).await?))
     }
 
-    /// The first call begins, the next one ends the replacement.
+    /// Rotates the root certificate: the first call starts the rotation, the next one completes it.
     async fn replace_root(&self, request: Request<ReplaceRootRequest>) -> Result<Authority> {
         let (handle, ReplaceRootRequest { force }) = self.open(request);
         let now = self.describe(&handle).await?;
@@ -228,8 +232,8 @@ impl access_server::Access for Access {
             let away: Vec<&str> = away.map(|member| member.name.as_str()).collect();
             if !away.is_empty() {
                 let message = format!(
-                    "the root was replaced several times while these were away, and the next time shuts them out: {}; revoke \
-                     them, or use --force",
+                    "the root was replaced several times while these members were offline, and the next \
+                     replacement locks them out: {}; revoke them, or use --force",
                     away.join(", ")
                 );
                 return Err(Error::new(Code::Conflict, message).into());
@@ -245,7 +249,7 @@ impl access_server::Access for Access {
 
     async fn audit(&self, request: Request<AuditRequest>) -> Result<Self::AuditStream> {
         let (handle, AuditRequest { after }) = self.open(request);
-        let none = || Error::new(Code::NotFound, "this process keeps no record of changes");
+        let none = || Error::new(Code::NotFound, "this process keeps no audit log");
         let path = self.audit.clone().ok_or_else(none)?;
         let head = ask!(handle, Ask::AuditHead, Answer::AuditHead(head) => head)?;
         let (lines, reader) = mpsc::channel(AHEAD);
@@ -254,7 +258,7 @@ impl access_server::Access for Access {
                 lines.blocking_send(Ok(AuditLine { text, fault })).is_ok()
             });
             if let Err(error) = read {
-                // The reader may have gone.
+                // The reader may have disconnected.
                 let _ = lines.blocking_send(Err(error.into()));
             }
         });

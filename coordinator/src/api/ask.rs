@@ -1,9 +1,10 @@
-//! One call of the leader whose answer has to be of the request's kind. Both services use it.
+//! Sends a request to the leader and checks that the response is of the matching kind. Used by both services.
 
 use crate::leader::Response;
 use ef_proto::error::{Code, Error};
 
-/// `ask!(handle, Request::ListJobs, Response::Jobs(jobs) => jobs)`: a `Result` of what is right of the arrow.
+/// `ask!(handle, Request::ListJobs, Response::Jobs(jobs) => jobs)` calls the leader and returns a `Result` of the
+/// expression after the arrow.
 macro_rules! ask {
     ($handle:expr, $request:expr, $answer:pat => $value:expr) => {
         match $handle.call($request).await {
@@ -15,7 +16,7 @@ macro_rules! ask {
 }
 pub(super) use ask;
 
-/// A bug of the leader's.
+/// The error for a response of the wrong kind, which is a bug in the leader.
 pub(super) fn mismatch(answer: &Response) -> Error {
     let answer = format!("{answer:?}");
     let kind: String = answer.chars().take_while(|c| c.is_alphanumeric()).collect();

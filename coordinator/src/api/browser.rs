@@ -1,19 +1,20 @@
-//! What a web page may not do. A page of any site can make its reader's browser send requests to this machine, also to
-//! addresses that only this machine reaches: directly, or by a host name of its own that it lets point here. Pure.
+//! Protection against cross-site requests and DNS rebinding. Any website can make a visitor's browser send requests to
+//! this machine, even to addresses that only this machine can reach: directly, or through its own host name pointed
+//! here. No I/O.
 
 use axum::http::{HeaderMap, HeaderValue, Method, Uri};
 use ef_proto::error::{Code, Error};
 use std::net::Ipv6Addr;
 
-/// Needed by every request that changes something: a browser sends a header of its own choice to another site only if that
-/// site agrees, which the coordinator never does.
+/// Header required on every mutating request. A browser sends a custom header cross-origin only if the target allows it
+/// (CORS), which the coordinator never does.
 pub const OWN_HEADER: &str = "x-edgeflow";
 
-/// `hosts`: names of this coordinator besides `localhost`; None: any name will do.
+/// Rejects cross-site requests. `hosts` are this coordinator's host names other than `localhost`; None accepts any name.
 pub fn check(method: &Method, uri: &Uri, headers: &HeaderMap, hosts: Option<&[String]>) -> Result<(), Error> {
     let denied = |message: String| Err(Error::new(Code::Denied, message));
     let text = |name: &str| headers.get(name).map(|value: &HeaderValue| value.to_str().unwrap_or("?"));
-    // In HTTP/2 the host stands in the address. Every browser names it; some probes do not.
+    // In HTTP/2 the host is part of the URI. Browsers always send a host; some health probes do not.
     let host = uri.authority().map(|host| host.as_str()).or(text("host")).unwrap_or_default();
     if let Some(hosts) = hosts
         && !host.is_empty()
@@ -28,14 +29,14 @@ pub fn check(method: &Method, uri: &Uri, headers: &HeaderMap, hosts: Option<&[St
         }
     }
     if let Some(origin) = text("origin") {
-        // A page without a host has the origin `null`.
+        // A page without a host, such as a local file, has the origin `null`.
         let own = origin.split_once("://").is_some_and(|(_, at)| !at.is_empty() && at.eq_ignore_ascii_case(host));
         if !own {
             return denied(format!("a page of `{origin}` may not use this coordinator"));
         }
     }
-    // The reader may follow a link to here. What a page loads by itself tells it whether there is such a job, even if the
-    // browser keeps the answer from it.
+    // Allow cross-site navigation, but not subresource loads: these reveal to the page whether a job exists, even if
+    // the browser hides the response.
     if matches!(text("sec-fetch-site"), Some("cross-site" | "same-site")) && text("sec-fetch-dest") != Some("document")
     {
         return denied("a page of another site may link to this coordinator, and not load anything from it".into());
@@ -46,7 +47,7 @@ pub fn check(method: &Method, uri: &Uri, headers: &HeaderMap, hosts: Option<&[St
     Ok(())
 }
 
-/// Without port, brackets, and the dot that may end a full name.
+/// Strips the port, IPv6 brackets and the trailing dot of a fully qualified name.
 fn bare(host: &str) -> &str {
     let is_port = |end: &str| end.bytes().all(|byte| byte.is_ascii_digit());
     let name = host.rsplit_once(':').filter(|(_, end)| is_port(end)).map_or(host, |(name, _)| name);
@@ -54,7 +55,8 @@ fn bare(host: &str) -> &str {
     name.strip_suffix('.').unwrap_or(name)
 }
 
-/// No page can let an address point elsewhere. A name whose last part is a number is one, such as `127.1`: no domain ends so.
+/// Whether the host is an IP address, which DNS rebinding cannot affect. A name that ends in a number, such as `127.1`,
+/// counts as one, because no domain ends that way.
 fn is_address(name: &str) -> bool {
     let last = name.rsplit('.').next().unwrap_or_default();
     name.parse::<Ipv6Addr>().is_ok() || (!last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit()))
@@ -68,7 +70,7 @@ mod tests {
     const HOST: (&str, &str) = ("host", "127.0.0.1:7071");
     const OWN: (&str, &str) = (OWN_HEADER, "1");
 
-    /// By a coordinator on the machine `edge-7`; `any_host`: it was started with `--insecure`.
+    /// Whether a coordinator on the machine `edge-7` allows the request. `any_host` means that it was started with `--insecure`.
     fn allowed(method: Method, headers: &[(&'static str, &'static str)], any_host: bool) -> bool {
         let headers =
             headers.iter().map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
@@ -77,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn page_reaches_nothing_by_a_name_that_it_lets_point_here() {
+    fn dns_rebinding_is_refused() {
         for (host, known) in [
             ("127.0.0.1:7071", true),
             ("127.0.0.1.", true),
@@ -91,7 +93,7 @@ mod tests {
             ("localhost:", true),
             ("Edge-7:7071", true),
             ("edge-7.", true),
-            // From a script: no browser leaves it out.
+            // A request without the header comes from a script: browsers always send it.
             ("", true),
             ("evil.example:7071", false),
             ("evil.example.", false),
@@ -120,14 +122,14 @@ mod tests {
     }
 
     #[test]
-    fn page_of_another_site_reaches_nothing_by_an_address() {
+    fn cross_site_request_by_ip_address_is_refused() {
         for (host, origin, same) in [
             ("127.0.0.1:7071", "http://127.0.0.1:7071", true),
             ("127.0.0.1:7071", "https://127.0.0.1:7071", true),
             ("EDGE-7", "http://edge-7", true),
             ("localhost.:7071", "http://localhost.:7071", true),
             ("[::1]:7071", "http://[::1]:7071", true),
-            // Another program of this machine.
+            // A page served by another application on this machine.
             ("127.0.0.1:7071", "http://127.0.0.1:8000", false),
             ("127.0.0.1:7071", "http://127.0.0.1", false),
             ("127.0.0.1:7071", "http://localhost:7071", false),
@@ -148,7 +150,7 @@ mod tests {
                 }
             }
         }
-        // A browser names no origin where the page cannot read the answer.
+        // A browser sends no Origin header if the page cannot read the response.
         for (site, destination, may) in [
             ("none", "document", true),
             ("same-origin", "empty", true),
@@ -165,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn change_needs_a_header_that_no_form_can_send() {
+    fn mutating_request_needs_custom_header() {
         for method in [Method::POST, Method::PUT, Method::DELETE, Method::OPTIONS] {
             assert!(!allowed(method.clone(), &[HOST], true), "{method}");
             assert!(allowed(method.clone(), &[HOST, OWN], true), "{method}");

@@ -1,4 +1,4 @@
-//! The calls of all listeners: their ids, and those that were refused.
+//! Request ids and statistics on refused calls, shared by all listeners.
 
 use super::{lock, now_ms};
 use crate::insight::cluster::Refused;
@@ -7,14 +7,14 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The header of an answer that has the call's id. The log and the record of changes have the same.
+/// The response header that carries the request id. The log and the audit log use the same id.
 pub const ID_HEADER: &str = "x-request-id";
 
-/// A reason may quote what the caller has sent.
+/// Maximum length of a stored refusal reason, which may quote the caller's input.
 const REASON_CHARS_MAX: usize = 200;
 
 pub struct Calls {
-    /// It begins at a random number, so that ids differ from those of earlier starts.
+    /// The next request id. Starts at a random number, so that ids differ across restarts.
     next: AtomicU64,
     refused: Mutex<Refused>,
 }
@@ -30,7 +30,7 @@ impl Calls {
         format!("{:012x}", self.next.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// The caller has shown a token or a certificate that is not valid.
+    /// Records a call that was refused for an invalid token or certificate.
     pub fn refuse(&self, peer: Option<&Peer>, reason: &str) {
         let from = peer.and_then(|peer| peer.address).map(|address| address.ip().to_string()).unwrap_or_default();
         let mut refused = lock(&self.refused);

@@ -1,5 +1,5 @@
-//! The gRPC service of efctl and other tools: each method checks sizes, makes one call of the leader and encodes the
-//! answer. Holds no state and knows no rules.
+//! The gRPC service for efctl and other tools. Each method checks size limits, sends one request to the leader and
+//! encodes the response. It has no state and no logic of its own.
 
 use super::ask::ask;
 use super::{follow, guard, limits};
@@ -25,12 +25,12 @@ impl Control {
         Control { handle, closing }
     }
 
-    /// The leader as the caller may use it, and the message.
+    /// Splits a request into a leader handle with the caller's permissions, and the message.
     fn open<T>(&self, request: Request<T>) -> (Handle, T) {
         (guard::by(&self.handle, request.extensions()), request.into_inner())
     }
 
-    /// The id of a job that is followed: its name may mean another one later.
+    /// Resolves a job to its id before following it, because the name may later refer to another job.
     async fn job_id(handle: &Handle, job: String) -> std::result::Result<String, Error> {
         let request = Ask::DescribeJob(JobRequest { job });
         let id = ask!(handle, request, Answer::Job(description) => description.job.map(|job| job.id))?;

@@ -1,5 +1,5 @@
-//! Flink's REST routes, for tools that were made for Flink: those that read, cancel, stop, and take savepoints. A vertex of Flink
-//! is a task here, and a TaskManager a worker.
+//! Flink's REST routes, for tools written for Flink: reading, cancelling, stopping and taking savepoints. A Flink
+//! vertex maps to a task, and a TaskManager to a worker.
 
 mod checkpoints;
 mod cluster;
@@ -61,8 +61,9 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-/// Makes of a request of Flink's tools one that the guard understands. They send a token as the password of HTTP Basic, and
-/// not our own header. PATCH and JSON do its job: a browser sends neither to another site without that site's consent.
+/// Adapts a request from a Flink tool for the access check. These tools send the token as the HTTP Basic password, and
+/// do not send our custom header. PATCH or a JSON content type gives the same protection: a browser sends neither
+/// cross-origin without the target's consent.
 pub async fn adapt(mut request: Request, next: Next) -> Page {
     let (is_patch, headers) = (request.method() == Method::PATCH, request.headers_mut());
     let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
@@ -81,7 +82,7 @@ fn bearer(basic: &str) -> Option<HeaderValue> {
     format!("Bearer {}", pair.split_once(':')?.1).parse().ok()
 }
 
-/// An error as Flink writes it.
+/// An error response in the format of Flink's REST API.
 pub struct Errors(Error);
 
 impl From<Error> for Errors {
@@ -98,7 +99,7 @@ impl IntoResponse for Errors {
 
 type Answer = Result<Json<Value>, Errors>;
 
-/// Flink's ids have 32 hexadecimal digits.
+/// Derives a Flink job id, which has 32 hexadecimal digits, from our job id.
 pub(super) fn job_id(id: &str) -> String {
     format!("{:016x}{:016x}", hash_bytes(id.as_bytes()), hash_bytes(format!("job {id}").as_bytes()))
 }
@@ -107,7 +108,7 @@ async fn job_rows(handle: &Handle) -> Result<Vec<JobRow>, Error> {
     Ok(within(PATIENCE, async { look!(handle, Look::Overview, Seen::Overview) }).await?.job_rows)
 }
 
-/// The job that a path names, and the path's other parts.
+/// Request extractor: the job that a Flink route's path refers to, and the other path parameters.
 pub struct Named {
     handle: Handle,
     row: JobRow,
@@ -138,7 +139,7 @@ impl Named {
     }
 }
 
-/// A task as a vertex.
+/// A task, presented as a Flink job vertex.
 pub(super) struct Vertex<'a> {
     pub id: String,
     pub name: String,
@@ -148,7 +149,7 @@ pub(super) struct Vertex<'a> {
     operators: Vec<&'a GraphOperator>,
 }
 
-/// The hexadecimal id of an operator or a savepoint, with zeros before it.
+/// Pads the hexadecimal id of an operator or a savepoint with leading zeros to 32 digits.
 fn long_id(id: &str) -> String {
     format!("{id:0>32}")
 }
@@ -163,14 +164,14 @@ pub(super) fn vertices(graph: &JobGraph) -> Vec<Vertex<'_>> {
     vertices.collect()
 }
 
-/// `?get=a,b` of a route of metrics.
+/// The `?get=a,b` query of a Flink metrics route.
 #[derive(serde::Deserialize)]
 pub struct Wanted {
     get: Option<String>,
 }
 
 impl Wanted {
-    /// The wanted metrics with their values, or without `get` the names of all.
+    /// Returns the requested metrics with their values, or the names of all metrics if `get` is absent.
     fn of(&self, metrics: impl IntoIterator<Item = (String, Value)>) -> Json<Value> {
         let shown = metrics.into_iter().filter_map(|(id, mut value)| match &self.get {
             None => Some(json!({ "id": id })),

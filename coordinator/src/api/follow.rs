@@ -1,8 +1,8 @@
-//! Server streams of events and log lines, by asking the leader again and again for what is new: the leader keeps no
-//! list of listeners, and one that reads slowly costs it nothing.
+//! Server-side streams of events and log lines, implemented by polling the leader for new items. The leader keeps no
+//! list of subscribers, so a slow client costs it nothing.
 //!
-//! A stream ends when everything is sent and either nobody wanted to follow or the job has ended; with an error when
-//! the leader answers with one; and without a word when the listener has gone.
+//! A stream ends when everything is sent and either the client did not ask to follow or the job has ended. It ends with
+//! an error if the leader returns one, and silently if the client disconnects.
 
 use super::ask::ask;
 use crate::leader::{Handle, Request, Response};
@@ -15,18 +15,18 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-/// How old news may get.
+/// How often the leader is polled for new items.
 const POLL: Duration = Duration::from_millis(200);
 
-/// Items on their way to one listener; they are lines of text. A full channel stops the questions.
+/// Number of items (lines of text) buffered for one client. Polling pauses while the buffer is full.
 const AHEAD: usize = 64;
 
 type Items<T> = ReceiverStream<Result<T, Status>>;
 
-/// What the leader had above a number.
+/// The leader's items after a given sequence number.
 struct News<T> {
     items: Vec<T>,
-    /// Ask above this next.
+    /// The sequence number after which to poll next.
     upto: u64,
     ended: bool,
 }
@@ -74,7 +74,7 @@ where
             () = closed(closing) => Err(Error::new(Code::Unavailable, "the coordinator is going down")),
         };
         if let Err(error) = end {
-            // It has nobody to tell if the listener has gone.
+            // If the client has disconnected, the error is dropped.
             let _ = listener.send(Err(error.into())).await;
         }
     });

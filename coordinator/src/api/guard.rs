@@ -1,5 +1,5 @@
-//! The guard before all calls: finds out who calls, and refuses what the table of permissions does not allow. Behind it each
-//! request carries its [`Caller`].
+//! Authentication and authorization middleware: identifies the caller and refuses calls that the permission table does
+//! not allow. Every request that passes carries its [`Caller`].
 
 use super::calls::{Calls, ID_HEADER};
 use crate::access::{Caller, Needs, Right, needs};
@@ -16,22 +16,22 @@ use tonic::Status;
 use tonic::codegen::http::{self, HeaderMap, header};
 use tower::{Layer, Service};
 
-/// The guard of one listener.
+/// Authenticates and authorizes the calls of one listener.
 #[derive(Clone)]
 pub struct Gate {
     pub handle: Handle,
-    /// None: no login is asked of callers without TLS, because the address is this machine's own, or `--insecure` was given.
+    /// None if callers without TLS need no login, because the address is local to this machine or `--insecure` was given.
     security: Option<Arc<Security>>,
-    /// The second in which a refusal was logged last. There is one line a second at most.
+    /// The second in which a refusal was last logged. Limits these log lines to one per second.
     told: Arc<AtomicU64>,
     pub calls: Arc<Calls>,
 }
 
-/// Why a call is not let through.
+/// The reason why a call failed authentication or authorization.
 #[derive(Debug)]
 pub struct Refused {
     pub error: Error,
-    /// The caller has shown nothing, or nothing that is known: it may log in and try again.
+    /// The caller's credentials are missing or unknown, so it may log in and try again.
     pub is_stranger: bool,
 }
 
@@ -46,7 +46,7 @@ impl Gate {
         Gate { handle, security, told: Arc::default(), calls }
     }
 
-    /// The caller, if it may do this.
+    /// Identifies the caller and returns it if it has the required permission.
     pub async fn admit(&self, peer: Option<&Peer>, headers: &HeaderMap, needs: Needs) -> Result<Caller, Refused> {
         let admitted = match self.identify(peer, headers, needs).await {
             Ok(caller) => match caller.may(needs) {
@@ -95,13 +95,13 @@ impl Gate {
         let Some(Peer { how: How::Tls(Some(member)), key, .. }) = peer else { return Ok(unknown) };
         match self.recognise(member, *key).await {
             Ok(proof) => Ok(Caller { right: Right::Member(member.role), proof, ..Caller::local(&member.name) }),
-            // A certificate that is worth nothing does not keep a machine from joining with a token.
+            // An invalid certificate must not prevent a machine from joining with a token.
             Err(_) if needs == Needs::Nothing => Ok(unknown),
             Err(error) => Err(error),
         }
     }
 
-    /// TLS has checked the certificate; whether it still stands for this member the leader knows.
+    /// Asks the leader whether the certificate, which TLS has already verified, is still valid for this member.
     async fn recognise(&self, member: &Identity, key: Option<Fingerprint>) -> Result<String, Error> {
         let proof = key.map(|key| key.to_string()).unwrap_or_default();
         let Some(security) = &self.security else { return Ok(proof) };
@@ -124,7 +124,7 @@ impl<S> Layer<S> for Gate {
     }
 }
 
-/// gRPC services behind a gate.
+/// A gRPC service whose calls are authenticated and authorized first.
 #[derive(Clone)]
 pub struct Guarded<S> {
     gate: Gate,
@@ -147,7 +147,7 @@ where
     }
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
-        // The one that is ready is used up; its copy is not ready yet.
+        // Use the service that was polled ready and keep the clone, which is not ready yet.
         let next = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, next);
         let gate = self.gate.clone();
@@ -155,18 +155,18 @@ where
             let (mut parts, body) = request.into_parts();
             let admitted = async {
                 let path = parts.uri.path();
-                // Browsers name the page that a request comes from; no page has business here.
+                // Only browsers send an Origin header, and web pages may not call gRPC methods.
                 if parts.headers.contains_key(header::ORIGIN) {
                     return Err(Error::new(Code::Denied, "a browser may not call this; there is an HTTP API").into());
                 }
-                // Clients of a newer version know by this code that the method does not exist yet.
+                // This status code lets newer clients detect that the method does not exist yet.
                 let needs = needs(path).ok_or_else(|| Status::unimplemented(format!("there is no method `{path}`")))?;
                 gate.admit(parts.extensions.get::<Peer>(), &parts.headers, needs).await.map_err(Status::from)
             };
             match admitted.await {
                 Ok(caller) => {
                     let id = http::HeaderValue::from_str(&caller.call);
-                    // A machine that joins shows its token in the message.
+                    // A joining machine sends its token in the message, so a refusal only shows in the response.
                     let joins =
                         parts.extensions.get::<Peer>().filter(|_| parts.uri.path().ends_with("/Enrol")).cloned();
                     parts.extensions.insert(Arc::new(caller));
@@ -184,7 +184,8 @@ where
     }
 }
 
-/// The leader as the caller of this request may use it. Without a guard before it, as in tests, the caller is this process.
+/// Returns a leader handle with the permissions of the request's caller. Without a guard, as in tests, the caller is
+/// this process.
 pub(super) fn by(handle: &Handle, extensions: &http::Extensions) -> Handle {
     extensions.get::<Arc<Caller>>().map_or_else(|| handle.clone(), |caller| handle.by(caller.clone()))
 }

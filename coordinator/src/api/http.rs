@@ -1,5 +1,5 @@
-//! The HTTP listener: the web page, `/api/v1`, figures for Prometheus, Flink's routes, and whether the coordinator lives. Each
-//! route stands behind a guard with what it needs of its caller.
+//! The HTTP listener: the web UI, `/api/v1`, Prometheus metrics, Flink's routes and health checks. Each route has a
+//! guard that checks the permission it requires.
 
 pub(super) mod answer;
 mod control;
@@ -35,16 +35,16 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A leader that is alive answers at once.
+/// Timeout of health checks: a healthy leader responds immediately.
 const ALIVE: Duration = Duration::from_secs(1);
 
 pub(super) const VIEWER: Needs = Needs::Level(Level::Viewer);
 pub(super) const OPERATOR: Needs = Needs::Level(Level::Operator);
 
-/// A path, what it needs of its caller, and what answers.
+/// An HTTP route: its path, the required permission and its handler.
 pub(super) type Route = (&'static str, Needs, MethodRouter<Handle>);
 
-/// What the guard of a route knows.
+/// The state of one route's access check.
 #[derive(Clone)]
 struct Guard {
     gate: Gate,
@@ -82,7 +82,7 @@ async fn admit(State(guard): State<Guard>, mut request: axum::extract::Request, 
     Ok(page)
 }
 
-/// Tells clients that they are to log in, and how. `has_token`: what they have shown is not known.
+/// A 401 response that asks the client to log in with a bearer token. `has_token` means that it sent a token that is not valid.
 fn login(error: Error, has_token: bool) -> Page {
     let how = match has_token {
         true => "Bearer realm=\"EdgeFlow\", error=\"invalid_token\"",
@@ -120,7 +120,7 @@ async fn cluster(handle: &Handle) -> Result<ClusterResponse, Error> {
     within(ALIVE, async { ask!(handle, Request::Cluster, Response::Cluster(answer) => answer) }).await
 }
 
-/// Whether the process is worth keeping: one that answers that somebody else leads is.
+/// Liveness check. A coordinator that responds that it is not the leader is still healthy.
 async fn health(By(handle): By) -> Answer<serde_json::Value> {
     match cluster(&handle).await {
         Err(error) if error.code != Code::NotLeader => Err(Refusal(error)),
@@ -128,10 +128,10 @@ async fn health(By(handle): By) -> Answer<serde_json::Value> {
     }
 }
 
-/// Whether requests should be sent here.
+/// Readiness check: whether requests should be routed to this coordinator.
 async fn ready(By(handle): By) -> Answer<ClusterResponse> {
     let cluster = cluster(&handle).await?;
-    // Load balancers do not log in, and need no more than the status.
+    // Load balancers do not log in and only need the status code, so hide the details from anonymous callers.
     let known = handle.caller().right != Right::Nobody;
     Ok(Json(if known { cluster } else { ClusterResponse::default() }))
 }

@@ -1,4 +1,4 @@
-//! The findings of the leader together with those that only the rim knows, for the page, for Prometheus and for `efctl why`.
+//! Combines the leader's findings with those that only the API layer knows, for the web UI, Prometheus and `efctl why`.
 
 use super::ask::mismatch;
 use super::calls::Calls;
@@ -11,7 +11,8 @@ use ef_proto::error::Error;
 use ef_proto::wire::generated::control::{Finding, Findings, JobGraph, Overview, WhyRequest, insight_server};
 use std::sync::Arc;
 
-/// `look!(handle, Look::Fleet, Seen::Fleet)`: a `Result` of what the leader has seen.
+/// `look!(handle, Look::Fleet, Seen::Fleet)` sends a read-only query to the leader and returns a `Result` of the
+/// response's content.
 macro_rules! look {
     ($handle:expr, $look:expr, $seen:path) => {
         $crate::api::insight::seen(&$handle, $look).await.and_then(|seen| match seen {
@@ -34,7 +35,7 @@ pub(super) async fn graph(handle: &Handle, job: String) -> Result<JobGraph, Erro
     look!(handle, Look::Graph { job }, Seen::Graph)
 }
 
-/// What a request may read besides the leader.
+/// The data that a request handler can read without asking the leader.
 pub struct Context {
     pub rim: Rim,
     pub calls: Arc<Calls>,
@@ -45,7 +46,7 @@ impl Context {
         Arc::new(Context { rim: rim.clone(), calls: gate.calls.clone() })
     }
 
-    /// The overview without its findings, and all findings.
+    /// Returns the overview with its findings removed, and the complete list of findings.
     pub async fn survey(&self, handle: &Handle) -> Result<(Overview, Vec<Finding>), Error> {
         let mut overview = look!(handle, Look::Overview, Seen::Overview)?;
         let (mut findings, now_ms) = (overview.findings.take().unwrap_or_default().findings, now_ms());
@@ -56,7 +57,7 @@ impl Context {
             let own = &security.current.get().credentials;
             findings.extend(cluster::certificate(Subject::COORDINATOR, own.issued_at_ms, own.expires_at_ms, now_ms));
         }
-        // The reason may name anything.
+        // The refusal reason may mention any job, so only callers who see all jobs get it.
         findings.extend(cluster::refused(&self.calls.refused(), now_ms).filter(|_| sees_all));
         Ok((overview, findings))
     }

@@ -1,16 +1,15 @@
-//! What a request may carry before it costs anything: sizes, and that what must be named is named. Whether a name means
-//! something is for the leader to say.
+//! Cheap validation of requests: size limits and required names. The leader decides whether a name refers to anything.
 
 use ef_proto::error::Error;
 use ef_proto::wire::generated::control::{ExplainRequest, SubmitRequest};
 
-/// Of one request as it is decoded: SQL, and what is said of each model file.
+/// Maximum size of a decoded request, which includes the SQL and the description of each model file.
 pub const REQUEST_BYTES_MAX: usize = 16 << 20;
-/// The planner's time and memory grow with it.
+/// Maximum size of the SQL. Planning time and memory grow with it.
 pub const SQL_BYTES_MAX: usize = 1 << 20;
-/// Of a job's or a worker's name, as of a host's.
+/// Maximum length of a job or worker name, the same as for a host name.
 pub const NAME_CHARS_MAX: usize = 253;
-/// Of a savepoint's path, as of a file's.
+/// Maximum length of a savepoint path, the same as for a file path.
 pub const PATH_BYTES_MAX: usize = 4096;
 
 type Result = std::result::Result<(), Error>;
@@ -27,7 +26,7 @@ pub fn explain(request: &ExplainRequest) -> Result {
     name("job name", &request.name)
 }
 
-/// A job or a worker that is asked for, by id or name.
+/// Validates a required job or worker id or name.
 pub fn named(what: &str, given: &str) -> Result {
     if given.is_empty() {
         return Err(Error::invalid(format!("no {what} is given; its id or its name is expected")));
@@ -35,7 +34,7 @@ pub fn named(what: &str, given: &str) -> Result {
     name(what, given)
 }
 
-/// A savepoint that is asked for, by id or path.
+/// Validates a required savepoint id or path.
 pub fn savepoint(given: &str) -> Result {
     if given.is_empty() {
         return Err(Error::invalid("no savepoint is given; its id or its path is expected"));
@@ -47,7 +46,7 @@ pub fn path(what: &str, given: &str) -> Result {
     at_most(what, given.len(), "bytes", PATH_BYTES_MAX)
 }
 
-/// One that may be left out.
+/// Validates an optional name.
 pub fn name(what: &str, given: &str) -> Result {
     at_most(what, given.chars().count(), "characters", NAME_CHARS_MAX)
 }

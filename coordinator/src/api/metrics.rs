@@ -1,8 +1,8 @@
-//! The page of figures for Prometheus, in its text format: base units, one family after the other, labels escaped.
-//! Pure; `http` gathers what is on it.
+//! Renders metrics in the Prometheus text format: base units, one family after another, escaped labels. No I/O; `http`
+//! collects the values.
 //!
-//! Counters of rows that were read and written start at 0 with each deployment of a job, which Prometheus takes for a restart. A
-//! job that has ended is listed as long as the coordinator lists it.
+//! The counters of rows read and written restart at 0 with each deployment of a job, which Prometheus treats as a
+//! counter reset. A job that has ended is exported as long as the coordinator lists it.
 
 mod flink;
 mod health;
@@ -21,10 +21,10 @@ use ef_proto::wire::generated::control::{
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
-/// What the format is called.
+/// The content type of the Prometheus text format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Each has a sample, so that a query for one that no job is in finds a 0.
+/// Every job state gets a sample, so that a query for an unused state returns 0.
 const JOB_STATES: [&str; 9] =
     ["PENDING", "DEPLOYING", "RUNNING", "RESTARTING", "STOPPING", "CANCELLING", "FINISHED", "CANCELLED", "FAILED"];
 
@@ -35,32 +35,32 @@ pub struct Figures {
     pub workers: Vec<Worker>,
     pub sites: Vec<Site>,
     pub models: crate::models::View,
-    /// Of the coordinator.
+    /// Resource usage of the coordinator process.
     pub process: Process,
-    /// None: connections have no TLS.
+    /// The coordinator's certificate. None without TLS.
     pub certificate: Option<Certificate>,
     pub health: Health,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Certificate {
-    /// 0: not known.
+    /// Expiry time of the certificate, or 0 if unknown.
     pub expires_at_ms: u64,
-    /// New certificates that could not be used.
+    /// Number of new certificates that could not be used.
     pub failures: u64,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct JobFigures {
     pub job: Job,
-    /// None for a job that has ended.
+    /// Checkpoint counts. None for a job that has ended.
     pub counts: Option<CheckpointCounts>,
-    /// The newest one that is complete.
+    /// The latest completed checkpoint.
     pub last: Option<Checkpoint>,
-    /// The task that took longest for the newest one.
+    /// The slowest task in the latest checkpoint.
     pub slowest: Option<SlowestTask>,
     pub operators: Vec<OperatorStatus>,
-    /// Only for Flink's names.
+    /// Only collected when Flink's metric names are requested.
     pub tasks: Vec<TaskFigures>,
 }
 
@@ -86,13 +86,13 @@ fn coordinator(page: &mut Page, figures: &Figures) {
         (
             "resident_memory_bytes",
             "gauge",
-            "Memory that the coordinator holds.",
+            "Resident memory of the coordinator.",
             process.resident_bytes.map(|value| value.to_string()),
         ),
         (
             "cpu_seconds_total",
             "counter",
-            "Processor time that the coordinator used.",
+            "CPU time that the coordinator used.",
             process.cpu_seconds.map(|value| value.to_string()),
         ),
         ("threads", "gauge", "Threads of the coordinator.", process.threads.map(|value| value.to_string())),
@@ -107,8 +107,8 @@ fn coordinator(page: &mut Page, figures: &Figures) {
     page.one("edgeflow_coordinator_tls", "gauge", help, u64::from(certificate.is_some()));
     if let Some(Certificate { expires_at_ms, failures }) = certificate {
         if *expires_at_ms > 0 {
-            let help =
-                "When the coordinator's certificate ends, in seconds since 1970. It is renewed at half of its life.";
+            let help = "When the coordinator's certificate expires, in seconds since 1970. It is renewed halfway \
+                 through its lifetime.";
             page.one("edgeflow_coordinator_certificate_expiry_seconds", "gauge", help, seconds(*expires_at_ms));
         }
         let help = "New certificates that could not be used; the old ones stayed in force.";
@@ -149,7 +149,7 @@ fn jobs(page: &mut Page, jobs: &[JobFigures], now_ms: u64) {
     family("checkpoints_failed_total", "counter", "Checkpoints that failed.", &|j| {
         Some(j.counts.as_ref()?.failed.to_string())
     });
-    family("checkpoints_in_flight", "gauge", "Checkpoints under way.", &|j| {
+    family("checkpoints_in_flight", "gauge", "Checkpoints in flight.", &|j| {
         Some(j.counts.as_ref()?.in_flight.to_string())
     });
     let last = |j: &JobFigures| (j.job.last_checkpoint > 0).then_some(j.job.last_checkpoint);
@@ -162,15 +162,15 @@ fn jobs(page: &mut Page, jobs: &[JobFigures], now_ms: u64) {
     };
     let help = "Time since the last completed checkpoint, of a job that has not ended.";
     family("last_checkpoint_age_seconds", "gauge", help, &|j| Some(age(j)?.to_string()));
-    let help = "From trigger to record of the last completed checkpoint.";
+    let help = "Duration of the last completed checkpoint, from its trigger until it was recorded.";
     family("last_checkpoint_duration_seconds", "gauge", help, &|j| {
         Some(seconds(j.last.as_ref()?.duration_ms).to_string())
     });
-    let help = "Size of the last completed checkpoint, with all that it reuses.";
+    let help = "Size of the last completed checkpoint, including reused files.";
     family("last_checkpoint_size_bytes", "gauge", help, &|j| Some(j.last.as_ref()?.bytes.to_string()));
-    let help = "What the last completed checkpoint had to upload.";
+    let help = "Bytes that the last completed checkpoint uploaded.";
     family("last_checkpoint_new_bytes", "gauge", help, &|j| Some(j.last.as_ref()?.new_bytes.to_string()));
-    let help = "How far event time is behind the clock; none while all tables rest.";
+    let help = "How far event time lags the wall clock; absent while all sources are idle.";
     family("event_time_lag_seconds", "gauge", help, &|j| {
         let lag_ms = (now_ms as i64).saturating_sub(j.job.event_time_ms?);
         Some(seconds(lag_ms.max(0) as u64).to_string())
@@ -181,7 +181,7 @@ fn jobs(page: &mut Page, jobs: &[JobFigures], now_ms: u64) {
     operators(page, jobs, now_ms);
 }
 
-/// The parts of the newest checkpoint's time, in its slowest task.
+/// Writes the duration of each phase of the latest checkpoint, in its slowest task.
 fn checkpoint_parts(page: &mut Page, jobs: &[JobFigures]) {
     for part in Counter::of(Kind::Checkpoint).filter(|part| *part != Counter::Epoch) {
         page.family(
@@ -205,7 +205,7 @@ fn value(counter: Counter, counts: &Counts) -> String {
     }
 }
 
-/// What passes through each operator and what it holds, and what the threads of tasks do with their time.
+/// Writes each operator's throughput and state size, and how task threads spend their time.
 fn operators(page: &mut Page, jobs: &[JobFigures], now_ms: u64) {
     let mut family = |name: &str, kind: &str, help: &str, value: &dyn Fn(&OperatorStatus) -> Option<String>| {
         page.family(name, kind, help);
@@ -219,27 +219,27 @@ fn operators(page: &mut Page, jobs: &[JobFigures], now_ms: u64) {
     };
     for counter in Counter::of(Kind::Flow).chain(Counter::of(Kind::Level)).chain(Counter::of(Kind::Time)) {
         let kind = if counter.kind() == Kind::Level { "gauge" } else { "counter" };
-        // An operator that runs in the task of another has no time of its own.
+        // An operator that is chained into another operator's task has no time metrics of its own.
         let has = |operator: &OperatorStatus| counter.kind() != Kind::Time || operator.time.is_some();
         family(&counter.metric(), kind, counter.help(), &|operator| {
             has(operator).then(|| value(counter, &Counts::from(&operator.counters)))
         });
     }
-    let help = "What the last completed checkpoint holds of the operator.";
+    let help = "Size of the operator's state in the last completed checkpoint.";
     family("edgeflow_operator_state_bytes", "gauge", help, &|operator| Some(operator.state_bytes.to_string()));
-    let help = "The share of its time in which the busiest subtask works, between its last two heartbeats.";
+    let help = "The share of time that the busiest subtask was busy between its last two heartbeats.";
     family("edgeflow_operator_busiest_subtask_ratio", "gauge", help, &|operator| {
         Some(seconds(operator.time?.busy_ms.into()).to_string())
     });
-    let help = "How far event time of the operator is behind the clock.";
+    let help = "How far the operator's event time lags the wall clock.";
     family("edgeflow_operator_event_time_lag_seconds", "gauge", help, &|operator| {
-        // The ends of time: before the first watermark, and after the last row.
+        // Skip the sentinel values for "no watermark yet" and "end of input".
         let watermark = operator.watermark_ms.filter(|watermark| !matches!(*watermark, i64::MIN | i64::MAX))?;
         Some(seconds((now_ms as i64).saturating_sub(watermark).max(0) as u64).to_string())
     });
 }
 
-/// A sample for each kind of reason, so that an alert ends when the job goes on.
+/// Writes a sample for every stall reason, including zeros, so that an alert resolves when the job resumes.
 fn standstills(page: &mut Page, jobs: &[JobFigures]) {
     let name = "edgeflow_job_waiting";
     page.family(name, "gauge", "1 while the job makes no progress for this reason, else 0.");
@@ -250,9 +250,9 @@ fn standstills(page: &mut Page, jobs: &[JobFigures]) {
     }
 }
 
-/// What is counted here begins anew with each leader, and what sites have lost does not: two samples, so that each is a counter.
-/// There is none while some of those who count have not been heard: a sum without them would be taken for a restart, and what
-/// they say then for new losses.
+/// Writes the counters of lost rows. Local counts reset with each leader and the counts of sites do not, so each gets
+/// its own sample to stay a valid counter. No sample is written until all contributors have reported: a partial sum
+/// would look like a counter reset, and their later reports like new losses.
 fn losses(page: &mut Page, jobs: &[JobFigures]) {
     for counter in Counter::ALL.into_iter().filter(|counter| counter.is_told()) {
         let name = counter.metric();
@@ -272,7 +272,7 @@ fn workers(page: &mut Page, workers: &[Worker]) {
     let mut slots: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for worker in workers {
         *by_state.entry((worker.tier.as_str(), worker.state.as_str())).or_default() += 1;
-        // What a lost worker offers, nobody has.
+        // The slots of a lost worker are not available.
         if worker.state == "READY" {
             let (all, free) = slots.entry(&worker.tier).or_default();
             *all += u64::from(worker.slots);
@@ -287,7 +287,7 @@ fn workers(page: &mut Page, workers: &[Worker]) {
     for (tier, (all, _)) in &slots {
         page.sample("edgeflow_slots", &[("tier", tier)], all);
     }
-    page.family("edgeflow_slots_free", "gauge", "Slots that no job takes, of the workers that are ready, by tier.");
+    page.family("edgeflow_slots_free", "gauge", "Unused slots of the workers that are ready, by tier.");
     for (tier, (_, free)) in &slots {
         page.sample("edgeflow_slots_free", &[("tier", tier)], free);
     }
@@ -305,15 +305,13 @@ fn workers(page: &mut Page, workers: &[Worker]) {
     family("up", "1 for a worker that is ready, 0 for one that is lost.", &|w| {
         u64::from(w.state == "READY").to_string()
     });
-    family("cordoned", "1 for a worker that takes no more tasks.", &|w| u64::from(w.cordoned).to_string());
+    family("cordoned", "1 for a worker that accepts no new tasks.", &|w| u64::from(w.cordoned).to_string());
     family("slots", "Slots of the worker.", &|w| w.slots.to_string());
-    family("slots_free", "Slots of the worker that no job takes.", &|w| w.slots_free.to_string());
+    family("slots_free", "Unused slots of the worker.", &|w| w.slots_free.to_string());
     family("tasks", "Subtasks that the worker runs.", &|w| w.tasks.to_string());
     family("memory_bytes", "Memory that the worker offers to tasks.", &|w| w.memory_bytes.to_string());
-    family("resident_memory_bytes", "Memory that the worker holds.", &|w| w.resident_bytes.to_string());
-    family("cpu_cores", "Processor cores that the worker keeps busy.", &|w| {
-        (f64::from(w.cpu_millis) / 1000.0).to_string()
-    });
+    family("resident_memory_bytes", "Resident memory of the worker.", &|w| w.resident_bytes.to_string());
+    family("cpu_cores", "CPU cores that the worker keeps busy.", &|w| (f64::from(w.cpu_millis) / 1000.0).to_string());
 }
 
 fn sites(page: &mut Page, sites: &[Site], now_ms: u64) {
@@ -325,10 +323,10 @@ fn sites(page: &mut Page, sites: &[Site], now_ms: u64) {
         }
     };
     let backlogs = |site: &Site| -> Vec<Backlog> { site.jobs.iter().filter_map(|job| job.backlog).collect() };
-    family("up", "1 for a site that is connected, 0 for one that is away.", &|s| {
+    family("up", "1 for a site that is connected, 0 for one that is offline.", &|s| {
         u64::from(s.state == "CONNECTED").to_string()
     });
-    let help = "Rows that wait at the site for this place, as it said last.";
+    let help = "Rows that wait at the site to be sent here, as last reported.";
     family("backlog_rows", help, &|s| backlogs(s).iter().map(|backlog| backlog.rows).sum::<u64>().to_string());
     let help = "Bytes of the rows that wait at the site.";
     family("backlog_bytes", help, &|s| backlogs(s).iter().map(|backlog| backlog.bytes).sum::<u64>().to_string());
@@ -340,7 +338,7 @@ fn sites(page: &mut Page, sites: &[Site], now_ms: u64) {
         let help = format!("{} At the site.", counter.help());
         family(counter.name(), &help, &|s| s.jobs.iter().map(|job| job.lost()[counter]).sum::<u64>().to_string());
     }
-    family("free_bytes", "Room on the disk of the site, as it said last.", &|s| s.free_bytes.to_string());
+    family("free_bytes", "Free disk space at the site, as last reported.", &|s| s.free_bytes.to_string());
     let name = "edgeflow_site_waiting";
     page.family(name, "gauge", "1 while a job of a connected site makes no progress for this reason, else 0.");
     for site in sites {
@@ -374,14 +372,14 @@ impl Page {
         }
     }
 
-    /// A family of one sample.
+    /// Writes a metric family with a single unlabelled sample.
     fn one(&mut self, name: &str, kind: &str, help: &str, value: impl Display) {
         self.family(name, kind, help);
         self.sample(name, &[], value);
     }
 
     fn line(&mut self, line: std::fmt::Arguments<'_>) {
-        writeln!(self.text, "{line}").expect("a string takes all text");
+        writeln!(self.text, "{line}").expect("writing to a String cannot fail");
     }
 }
 

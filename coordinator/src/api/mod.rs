@@ -1,5 +1,5 @@
-//! The coordinator's rim: gRPC for tools and workers on one port, HTTP for people and Prometheus on another. Everything
-//! it knows it asks of the leader.
+//! The coordinator's API layer: gRPC for tools and workers on one port, HTTP for users and Prometheus on another. It
+//! gets all its data from the leader.
 
 mod access;
 mod ask;
@@ -55,37 +55,38 @@ use tonic::transport::Server;
 use tonic::transport::server::{Router, TcpIncoming};
 use tower::layer::util::{Identity, Stack};
 
-/// Requests of one connection that are answered at once; more wait. Streams do not count.
+/// Maximum concurrent requests per connection; further ones wait. Streams do not count.
 const REQUESTS_AT_ONCE: usize = 64;
 
-/// Streams and requests of one connection, waiting ones included.
+/// Maximum number of streams and requests per connection, including waiting ones.
 const STREAMS_MAX: u32 = 512;
 
-/// For the answer to begin; streams then take as long as they take.
+/// Time limit until a response starts. Streams may then run indefinitely.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// For requests under way when the servers are to end.
+/// Grace period for in-flight requests at shutdown.
 const FAREWELL: Duration = Duration::from_secs(5);
 
-/// When a connection counts as broken. Sites pay for their links by the byte: most connections are asked for a sign of life so
-/// rarely that a site that has nothing to do costs little, and so often that routers in between do not take them for dead.
+/// Timeouts for detecting broken connections. Sites may have metered links, so pings are rare enough that an idle site
+/// costs little, but frequent enough that routers do not drop the connection.
 #[derive(Clone, Copy, Debug)]
 struct Keepalive {
-    /// After this long without a word the other side is asked.
+    /// Idle time after which the peer is pinged.
     interval: Duration,
-    /// So long it may take to answer. A mobile link stands still for some seconds.
+    /// How long the peer may take to answer a ping. A mobile link can stall for several seconds.
     timeout: Duration,
-    /// A worker, which reports every second, may be silent for so long.
+    /// How long a worker, which reports every second, may be silent.
     worker: Duration,
 }
 
-/// A worker that stands still, or whose link is half open, is gone just before its heartbeats count as missing; sooner, a
-/// link that is full of rows would be taken for one. Most routers and proxies close what is silent for 50 or 60 seconds.
+/// A frozen worker, or one with a half-open connection, is disconnected just before its heartbeats would time out. A
+/// shorter limit would mistake a link saturated with rows for a dead one. Most routers and proxies close connections
+/// that are idle for 50 or 60 seconds.
 const KEEPALIVE: Keepalive =
     Keepalive { interval: Duration::from_secs(45), timeout: Duration::from_secs(20), worker: Duration::from_secs(9) };
 
-/// Streams of a site's rows that share its one connection. Each may hold back [`STREAM_BYTES`] while nobody reads it, and the
-/// connection takes more than all of them together, so that one that stands still holds up no other.
+/// Number of row streams that share a site's single connection. Each may buffer [`STREAM_BYTES`] unread bytes. The
+/// connection's window is larger than their sum, so a stalled stream does not block the others.
 const SITE_STREAMS: u32 = 12;
 const STREAM_BYTES: u32 = 1 << 20;
 const CONNECTION_BYTES: u32 = (SITE_STREAMS + 4) * STREAM_BYTES;
@@ -93,76 +94,76 @@ const CONNECTION_BYTES: u32 = (SITE_STREAMS + 4) * STREAM_BYTES;
 pub struct Listeners {
     pub grpc: TcpListener,
     pub http: TcpListener,
-    /// For the owner of the data directory.
+    /// The Unix socket for the owner of the data directory.
     pub socket: Option<UnixListener>,
-    /// Where they listen, for the line that says so.
+    /// The "ready" line to print, with the bound addresses.
     pub ready: String,
 }
 
-/// How the listeners are guarded.
+/// Security settings and shared resources of the API listeners.
 #[derive(Clone, Default)]
 pub struct Rim {
-    /// TLS and a login for addresses that other machines reach. None: no listener has either.
+    /// TLS and login for addresses that other machines can reach. None disables both on all listeners.
     pub security: Option<Arc<Security>>,
-    /// TLS and a login on this machine's own addresses, too.
+    /// Require TLS and a login on loopback addresses too.
     pub always: bool,
-    /// Host names by which browsers reach the HTTP API. None: any (`--insecure`).
+    /// Host names by which browsers may reach the HTTP API. None accepts any name (`--insecure`).
     pub hosts: Option<Vec<String>>,
-    /// The file of the record of changes.
+    /// Path of the audit log.
     pub audit: Option<PathBuf>,
-    /// The service that takes the rows of sites.
+    /// The bridge service, which receives rows from sites.
     pub bridges: Option<Routes>,
     pub models: Option<Models>,
-    /// The coordinator's directory. Without one the charts end with the process.
+    /// The coordinator's data directory. Without one, the chart history is lost when the process exits.
     pub data_dir: Option<PathBuf>,
     pub log_writes: Option<LogWrites>,
-    /// The figures of the last hour.
+    /// The metrics of the last hour, for charts.
     pub history: Arc<Mutex<History>>,
 }
 
-/// Reads how many writes of the replicated log have waited for the disk, and for how long.
+/// Returns the number and total duration of the replicated log's synced writes.
 pub type LogWrites = Arc<dyn Fn() -> (u64, Duration) + Send + Sync>;
 
-/// The time of day, in ms since 1970.
+/// Wall-clock time in ms since the Unix epoch.
 fn now_ms() -> u64 {
-    #[expect(clippy::disallowed_methods, reason = "ages are told to whoever asks now")]
+    #[expect(clippy::disallowed_methods, reason = "ages in responses are relative to the real time")]
     let now = std::time::SystemTime::now();
     now.duration_since(std::time::UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
-/// Locks data that stays whole when a holder of the lock panics.
+/// Locks a mutex and ignores poisoning, for data that stays consistent if a holder panics.
 fn lock<T>(data: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     data.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
-/// Refuses an address that other machines reach, unless that is wanted. For processes without an authority.
+/// Rejects a non-loopback address unless `insecure` is set. For processes without a certificate authority.
 pub fn check_address(address: SocketAddr, insecure: bool) -> Result<(), Error> {
     if address.ip().is_loopback() || insecure {
         return Ok(());
     }
     Err(Error::invalid(format!(
-        "{address} is open to other machines, and `efctl run` has no TLS; listen on 127.0.0.1, or say --insecure in a network \
-         that you trust; `efctl serve` and `ef-coordinator` have TLS"
+        "{address} is open to other machines, and `efctl run` has no TLS; listen on 127.0.0.1, or pass \
+         --insecure in a network that you trust; `efctl serve` and `ef-coordinator` have TLS"
     )))
 }
 
-/// Connections that wait to be taken. When a coordinator is back, thousands of sites dial at once; the kernel lets one that finds
-/// no room try again after a second, then after two, four and so on.
+/// Length of the accept queue. After a coordinator restart, thousands of sites connect at once; a connection that finds
+/// the queue full is retried only after one second, then two, four and so on.
 const BACKLOG: u32 = 4096;
 
 fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    // The port may still have connections of the process before.
+    // Connections of the previous process may still linger on the port.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }
 
-/// Where HTTP is served unless somebody says otherwise.
+/// The default HTTP address.
 const HTTP_USUAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7071);
 
-/// Port 0 takes a free one. Without an address for HTTP it is the usual one, or a free port where another coordinator on this
-/// machine has that already.
+/// Binds the gRPC and HTTP listeners. Port 0 picks a free port. Without an HTTP address it uses the default, or a free
+/// port if another coordinator on this machine already has that.
 pub async fn bind(grpc: SocketAddr, http: Option<SocketAddr>) -> Result<Listeners, Error> {
     let bind = |address: SocketAddr, whom: &str, flag: &str| {
         let listener = listen(address).and_then(|listener| Ok((listener.local_addr()?, listener)));
@@ -182,8 +183,8 @@ pub async fn bind(grpc: SocketAddr, http: Option<SocketAddr>) -> Result<Listener
     Ok(Listeners { grpc, http, socket: None, ready: format!("ready grpc={grpc_at} http={http_at}") })
 }
 
-/// Runs the servers until `shutdown`, then ends them: nobody is let in any more, streams are told so, and what is under way
-/// has a few seconds. An error if one of them ends by itself.
+/// Runs the servers until `shutdown`, then stops them: new connections are refused, streams are notified, and in-flight
+/// requests get a few seconds to finish. Returns an error if a server ends unexpectedly.
 pub async fn serve(
     listeners: Listeners,
     rim: Rim,
@@ -193,7 +194,7 @@ pub async fn serve(
     let (close, closing) = watch::channel(false);
     let Listeners { grpc: listen, http, socket, .. } = listeners;
     let calls = Arc::new(calls::Calls::default());
-    // TLS unless the address is this machine's own.
+    // Use TLS unless the listener is on a loopback address.
     let guarded = |listener: &TcpListener, protocol| {
         let address = listener.local_addr().map_err(|e| gone("TCP", &e))?;
         let security = rim.security.as_ref().filter(|_| rim.always || !address.ip().is_loopback());
@@ -214,7 +215,7 @@ pub async fn serve(
     }
     let (address, gate, tls) = guarded(&http, Protocol::Http)?;
     tracing::info!("the web page is at http{}://{address}/", if tls.is_some() { "s" } else { "" });
-    // They end when this is dropped.
+    // These background tasks are aborted when the set is dropped.
     let mut beside = JoinSet::new();
     beside.spawn(recorder::record(handle.clone(), rim.history.clone(), rim.data_dir.clone()));
     #[cfg(feature = "otlp")]
@@ -230,14 +231,14 @@ pub async fn serve(
         () = shutdown => Ok(()),
         Some(ended) = servers.join_next() => match ended {
             Ok(Err(e)) => Err(e),
-            Ok(Ok(())) => Err(Error::new(Code::Internal, "a server has ended before it was told to")),
+            Ok(Ok(())) => Err(Error::new(Code::Internal, "a server has ended unexpectedly")),
             Err(e) => Err(gone("gRPC or HTTP", &e)),
         },
     };
     close.send_replace(true);
     let rest = async { while servers.join_next().await.is_some() {} };
     if tokio::time::timeout(FAREWELL, rest).await.is_err() {
-        tracing::warn!("some requests were still under way when the servers ended");
+        tracing::warn!("some requests were still in flight when the servers ended");
     }
     result
 }

@@ -1,4 +1,4 @@
-//! The gRPC services of models: the registry for people, and its versions for sites.
+//! The gRPC services for models: the registry for users, and the distribution of versions to sites.
 
 use super::guard;
 use crate::access::{Caller, Right};
@@ -26,19 +26,19 @@ use tonic::{Request, Response, Status, Streaming};
 type Result<T> = std::result::Result<Response<T>, Status>;
 type Parts = Pin<Box<dyn Stream<Item = std::result::Result<FilePart, Status>> + Send>>;
 
-/// What is said of a version beside its file.
+/// Maximum size of a model version's metadata, excluding its file.
 const VERSION_BYTES_MAX: usize = 512 << 10;
 
-/// The report of a site, with thousands of sites below it.
+/// Maximum size of a site's report, which may cover thousands of child sites.
 pub const REPORT_BYTES_MAX: usize = 16 << 20;
 
-/// The longest pause in an upload.
+/// Idle timeout of an upload.
 const SILENCE: Duration = Duration::from_secs(60);
 
-/// Files that are uploaded at once: each is in memory.
+/// Limits concurrent uploads, because each file is held in memory.
 static UPLOADS: Semaphore = Semaphore::const_new(2);
 
-/// Files that are being sent. A new version goes to all sites at once, and is in memory once.
+/// The files that are being sent, by hash. A new version is sent to all sites at once, and they share one copy in memory.
 static SENT: Mutex<BTreeMap<String, Weak<Bytes>>> = Mutex::const_new(BTreeMap::new());
 
 static STREAMS: AtomicU64 = AtomicU64::new(0);
@@ -46,7 +46,7 @@ static STREAMS: AtomicU64 = AtomicU64::new(0);
 #[derive(Clone)]
 pub struct Service {
     pub handle: Handle,
-    /// None: the process has no registry.
+    /// None if this process has no model registry.
     pub models: Option<Models>,
     pub closing: watch::Receiver<bool>,
 }
@@ -72,7 +72,7 @@ impl Service {
     }
 }
 
-/// Reads from the own registry, or at a site from the mirror what that does not have.
+/// Reads from the local registry. At a site, falls back to the mirror of the parent's registry if the item is not found.
 async fn read<'a, T, F>(models: &'a Models, read: impl Fn(&'a Registry) -> F) -> std::result::Result<T, Error>
 where
     F: Future<Output = std::result::Result<T, Error>>,
@@ -83,7 +83,7 @@ where
     }
 }
 
-/// Adds the uses that the caller may see.
+/// Adds the model's uses by jobs that the caller may see.
 fn with_uses(models: &Models, caller: &Caller, mut model: ModelDescription) -> ModelDescription {
     let view = models.view();
     model.uses = view.uses.iter().filter(|used| used.model == model.name && caller.sees(&used.job)).cloned().collect();
@@ -129,7 +129,7 @@ pub(super) async fn change(
         && models.registry()?.latest(&request.model).await?.number == 0
         && mirror.latest(&request.model).await?.number > 0
     {
-        let message = format!("model `{}` comes from the coordinator above; change it there", request.model);
+        let message = format!("model `{}` comes from the parent coordinator; change it there", request.model);
         return Err(Error::new(Code::Conflict, message));
     }
     models.nudge();
@@ -154,7 +154,7 @@ async fn upload(
             format!("a model has at most {} MB, and its profile {} kB", FILE_BYTES_MAX >> 20, VERSION_BYTES_MAX >> 10);
         return Err(Error::invalid(message).into());
     }
-    let _turn = UPLOADS.acquire().await.expect("it is never closed");
+    let _turn = UPLOADS.acquire().await.expect("the semaphore is never closed");
     while let Some(part) = next().await?.filter(|_| data.len() as u64 <= version.bytes) {
         data.extend(part.data);
     }
@@ -171,7 +171,7 @@ impl models_server::Models for Service {
     async fn register(&self, request: Request<Streaming<RegisterPart>>) -> Result<Self::RegisterStream> {
         let (models, caller, parts) = self.open(request)?;
         let (answer, answers) = mpsc::channel(1);
-        // An upload may take longer than a call may until it answers.
+        // Respond through a stream, because an upload may take longer than the request timeout.
         tokio::spawn(async move { answer.send(upload(models, caller.name, parts).await).await.is_ok() });
         Ok(Response::new(ReceiverStream::new(answers)))
     }
@@ -206,7 +206,7 @@ impl models_server::Models for Service {
     }
 }
 
-/// Takes a site's reports, and sends it each of its models when that or the site's references to it have changed.
+/// Receives a site's reports, and sends it each model that it uses whenever the model or the site's references to it change.
 async fn follow(
     models: &Models,
     caller: &Caller,
@@ -261,7 +261,7 @@ impl site_models_server::SiteModels for Service {
                 () = closing => Ok(()),
             };
             models.lose(&site, stream);
-            // A site that does not read it sees only the end of the stream.
+            // Best effort: a site that does not read the error just sees the stream end.
             let _ = ended.map_err(|status| out.try_send(Err(status)).is_ok());
         });
         Ok(Response::new(ReceiverStream::new(changes)))

@@ -1,5 +1,5 @@
-//! Sends the traces of checkpoints and changes to an OpenTelemetry collector, by OTLP over HTTP in JSON. OpenTelemetry's usual
-//! environment variables say where.
+//! Exports the traces of checkpoints and job changes to an OpenTelemetry collector, as OTLP over HTTP with JSON. The
+//! standard OpenTelemetry environment variables configure the endpoint.
 
 use super::insight::look;
 use super::now_ms;
@@ -12,7 +12,8 @@ use std::time::Duration;
 
 const EVERY: Duration = Duration::from_secs(2);
 
-/// Tasks report their parts of a checkpoint with the next heartbeat, and sinks publish after its end.
+/// Delay before a trace is exported: tasks report their checkpoint timings with the next heartbeat, and sinks commit
+/// after the checkpoint completes.
 const SETTLED_MS: u64 = 2_500;
 
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -25,7 +26,7 @@ pub struct Collector {
 }
 
 impl Collector {
-    /// None: no collector is named.
+    /// Returns None if no collector is configured.
     pub fn from_environment() -> Result<Option<Collector>, Error> {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let below = |base: String| format!("{}/v1/traces", base.trim_end_matches('/'));
@@ -33,7 +34,7 @@ impl Collector {
         let Some(url) = url.filter(|_| variable("OTEL_TRACES_EXPORTER").as_deref() != Some("none")) else {
             return Ok(None);
         };
-        // These variables are often set for all processes of a machine, in a form that is meant for others.
+        // Only warn: these variables are often set machine-wide, in a form meant for other processes.
         let Some(url) = reqwest::Url::parse(&url).ok().filter(|url| matches!(url.scheme(), "http" | "https")) else {
             tracing::warn!(
                 "no traces are exported: OTEL_EXPORTER_OTLP_ENDPOINT must be a URL such as http://collector:4318"
@@ -44,15 +45,16 @@ impl Collector {
         for pair in variable("OTEL_EXPORTER_OTLP_HEADERS").iter().flat_map(|pairs| pairs.split(',')) {
             match header(pair) {
                 Some((name, value)) => drop(headers.insert(name, value)),
-                None => tracing::warn!("a part of OTEL_EXPORTER_OTLP_HEADERS is left out: NAME=VALUE is accepted"),
+                None => tracing::warn!("a part of OTEL_EXPORTER_OTLP_HEADERS is ignored: NAME=VALUE is accepted"),
             }
         }
         let client = reqwest::Client::builder().default_headers(headers).timeout(PATIENCE).build();
-        let client = client.map_err(|error| Error::invalid(format!("the client for traces: {}", causes(&error))))?;
+        let client = client
+            .map_err(|error| Error::invalid(format!("cannot create the HTTP client for traces: {}", causes(&error))))?;
         Ok(Some(Collector { client, url, service: variable("OTEL_SERVICE_NAME").unwrap_or_else(|| "edgeflow".into()) }))
     }
 
-    /// Traces that the collector does not take are sent again, as long as the leader keeps them.
+    /// Exports traces periodically. Traces that the collector does not accept are retried as long as the leader retains them.
     pub async fn export(self, handle: Handle) {
         let (mut from_ms, mut has_failed) = (1, false);
         loop {
@@ -63,7 +65,7 @@ impl Collector {
                 Ok(()) => (from_ms, has_failed) = (to_ms, has_failed && ended.traces.is_empty()),
                 Err(error) if !std::mem::replace(&mut has_failed, true) => {
                     tracing::warn!(
-                        "the collector takes no traces, and older ones are dropped: {}",
+                        "the collector accepts no traces, and older ones are dropped: {}",
                         causes(&error.without_url())
                     );
                 }
@@ -85,7 +87,7 @@ impl Collector {
     }
 }
 
-/// `NAME=VALUE`, with the value encoded as in a URL.
+/// Parses a `NAME=VALUE` header with a URL-encoded value.
 fn header(pair: &str) -> Option<(HeaderName, HeaderValue)> {
     let query =
         reqwest::Url::parse(&format!("x:?{}", pair.trim().replace('+', "%2B").replace('&', "%26").replace('#', "%23")))
@@ -102,7 +104,7 @@ fn number(key: &str, value: u64) -> Value {
     json!({ "key": key, "value": { "intValue": value.to_string() } })
 }
 
-/// The whole as the root, and each step below it.
+/// Converts a trace to OTLP spans: a root span, and a child span for each step.
 fn spans(trace: &Trace) -> Vec<Value> {
     let id = |index: usize| format!("{}{:04x}", &trace.id[..12], index + 1);
     let span = |index: usize, name: &str, (start_ms, end_ms): (u64, u64), attributes: Vec<Value>| {

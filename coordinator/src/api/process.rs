@@ -1,7 +1,6 @@
-//! What the operating system says of this process, read from Linux's `/proc`. Elsewhere nothing is known, and nothing
-//! is made up.
+//! Resource usage of this process, read from Linux's `/proc`. On other systems all values are absent.
 
-/// Each is None where it cannot be told.
+/// Resource usage of this process. A value is None if it is not available.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Process {
     pub resident_bytes: Option<u64>,
@@ -10,11 +9,11 @@ pub struct Process {
     pub open_files: Option<u64>,
 }
 
-/// The kernel's unit for times in `/proc`: it is 100 on all machines, whatever the kernel's own clock does.
+/// The time unit of `/proc` (USER_HZ). It is 100 on all machines, regardless of the kernel's tick rate.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 impl Process {
-    /// Reads a few small files that are made of memory: no disk is waited for.
+    /// Reads a few small in-memory files, so it never blocks on disk I/O.
     pub fn read() -> Process {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
@@ -33,7 +32,7 @@ fn field(status: &str, name: &str) -> Option<u64> {
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// User and system time are the 14th and 15th field; the second, the program's name, may contain anything.
+/// User and system time are fields 14 and 15. Field 2, the process name, may contain any characters.
 fn cpu_seconds(stat: &str) -> Option<f64> {
     let (_, rest) = stat.rsplit_once(')')?;
     let mut times = rest.split_whitespace().skip(11).map(|ticks| ticks.parse::<u64>().ok());
@@ -46,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_found_behind_any_program_name() {
+    fn cpu_time_is_parsed_with_any_process_name() {
         let stat = "7 (a) b (c) S 1 7 7 0 -1 4194560 100 0 0 0 150 25 0 0 20 0 3 0 9 0 0";
         assert_eq!(cpu_seconds(stat), Some(1.75));
         assert_eq!(cpu_seconds(""), None);

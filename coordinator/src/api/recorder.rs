@@ -1,7 +1,7 @@
-//! Records the figures for charts, and keeps them in a file of the data directory so that they outlive the process.
+//! Records the metrics for charts, and stores them in a file in the data directory so that they survive a restart.
 //!
-//! Points are appended without a sync, and the file is written anew when it has doubled. No job depends on it: a file that is
-//! lost or damaged costs only charts.
+//! Points are appended without fsync, and the file is rewritten when it has doubled in size. No job depends on it: a
+//! lost or damaged file only affects charts.
 
 use super::insight::look;
 use super::{lock, now_ms};
@@ -17,7 +17,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 const FILE: &str = "charts.tsv";
 
-/// A smaller file is not written anew.
+/// A file below this size is not rewritten.
 const SMALL_BYTES: usize = 64 << 10;
 
 pub async fn record(handle: Handle, history: Arc<Mutex<History>>, data_dir: Option<PathBuf>) {
@@ -30,7 +30,7 @@ pub async fn record(handle: Handle, history: Arc<Mutex<History>>, data_dir: Opti
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         ticks.tick().await;
-        // This process does not lead yet.
+        // The query fails while this process is not the leader yet.
         let Ok(points) = look!(handle, Look::Pulse, Seen::Pulse) else { continue };
         let (at_ms, mut lines) = (now_ms(), String::new());
         {
@@ -38,7 +38,7 @@ pub async fn record(handle: Handle, history: Arc<Mutex<History>>, data_dir: Opti
             points.iter().for_each(|(key, values)| history.add(key, at_ms, *values));
             history.age(at_ms);
         }
-        // A coordinator without jobs and sites lets its disk rest.
+        // Write nothing to disk while there are no jobs and no sites.
         if let Some(mut open) = file.take_if(|_| points.len() > 1) {
             points.iter().for_each(|(key, values)| write_line(&mut lines, key, at_ms, values));
             let history = history.clone();
@@ -60,7 +60,7 @@ fn read(path: &Path) -> History {
 
 struct Points {
     path: PathBuf,
-    /// Bytes that may be appended before the file is written anew.
+    /// Bytes that may be appended before the file is rewritten.
     room: usize,
     has_failed: bool,
 }
@@ -79,7 +79,7 @@ impl Points {
             }
         };
         match &written {
-            Err(error) if !self.has_failed => tracing::warn!(%error, "charts are not kept in {}", self.path.display()),
+            Err(error) if !self.has_failed => tracing::warn!(%error, "cannot store charts in {}", self.path.display()),
             _ => {}
         }
         self.has_failed = written.is_err();
@@ -91,7 +91,7 @@ impl Points {
     fn replace(&self, lines: &str) -> io::Result<()> {
         let new = self.path.with_extension("new");
         let replaced = std::fs::write(&new, lines).and_then(|()| std::fs::rename(&new, &self.path));
-        // On a full disk the jobs need the room more.
+        // Remove the partial file: on a full disk, jobs need the space more.
         replaced.inspect_err(|_| drop(std::fs::remove_file(&new)))
     }
 }

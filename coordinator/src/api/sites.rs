@@ -1,7 +1,8 @@
-//! Streams of sites: each dials in, says who it is and which texts it has, and hears which jobs it is to run.
+//! The control streams of sites. Each site connects, identifies itself, reports which job revisions it has, and
+//! receives the list of jobs to run.
 //!
-//! The leader never waits for a site. It keeps the newest list in the site's [`Link`], and this end asks for the texts one by
-//! one, as fast as the site takes them.
+//! The leader never waits for a site. It stores the latest list in the site's [`Link`], and this module fetches the SQL
+//! of each job from the leader, one at a time, as fast as the site reads.
 
 use super::{guard, limits};
 use crate::access::Right;
@@ -23,22 +24,22 @@ use tonic::{Request, Response, Status, Streaming};
 /// How long the service waits for a site's Hello.
 const GREETING: Duration = Duration::from_secs(10);
 
-/// How long a site may take to read why its stream ends.
+/// How long a site has to read the error that ends its stream.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-/// Longest time between two reports of a site where something changes. The link may be slow, and paid for by the byte.
+/// Maximum interval between a site's reports while its state changes. The link may be slow and metered.
 const REPORT_INTERVAL_MS: u64 = 10_000;
 
-/// Size of a report, which lists the site's jobs, and thousands of sites below it with their labels.
+/// Maximum size of a report, which lists the site's jobs and possibly thousands of child sites with their labels.
 const REPORT_BYTES_MAX: usize = 16 << 20;
 
-/// Texts of devices are planned one at a time: a new version reaches thousands of them at once.
+/// SQL for devices is planned one request at a time, because a new revision reaches thousands of them at once.
 static PLANNING: Semaphore = Semaphore::const_new(1);
 
 pub struct Sites {
     pub handle: Handle,
     pub closing: watch::Receiver<bool>,
-    /// The root that signs certificates. When it changes, sites dial again and learn of it.
+    /// The root that signs certificates. When it changes, sites are made to reconnect so that they learn the new one.
     pub signs: watch::Receiver<Option<Fingerprint>>,
 }
 
@@ -60,7 +61,7 @@ impl sites_server::Sites for Sites {
         let address = request.extensions().get::<Peer>().and_then(|peer| peer.address);
         let from = address.map_or_else(|| "an unknown address".into(), |address| address.to_string());
         let closing = closed(self.closing.clone());
-        // A task of its own, which reports the end to the leader whatever becomes of the call.
+        // Use a separate task, so that the leader learns of the stream's end even if the call is dropped.
         tokio::spawn(async move {
             let unavailable = |why: &str| Error::new(Code::Unavailable, why);
             let mut site = String::new();
@@ -72,7 +73,7 @@ impl sites_server::Sites for Sites {
             };
             let end = session.run(request.into_inner(), &mut site, stop).await;
             tracing::info!(site, from, %end, "a site's stream has ended");
-            // A site that does not read it in time sees only the end of the stream.
+            // Best effort: a site that does not read the error in time just sees the stream end.
             let _ = timeout(FAREWELL, session.out.send(Err(end.into()))).await;
         });
         let mut response = Response::new(ReceiverStream::new(orders));
@@ -85,8 +86,9 @@ impl sites_server::Sites for Sites {
     async fn plan(&self, request: Request<PlanRequest>) -> Result<Response<Planned>, Status> {
         let request = request.into_inner();
         limits::sql(&request.sql)?;
-        let turn = PLANNING.acquire().await.expect("it is never closed");
-        // A task of its own: the planner's thread goes on when a device hangs up, and must keep the turn.
+        let turn = PLANNING.acquire().await.expect("the semaphore is never closed");
+        // Use a separate task: the planner thread keeps running if the device disconnects, and must hold the permit
+        // until it is done.
         let planning = tokio::spawn(async move {
             let _turn = turn;
             plan_here(request).await
@@ -102,7 +104,7 @@ struct Session {
 }
 
 impl Session {
-    /// Until the site, the leader or `stop` ends it; returns why.
+    /// Serves the stream until the site, the leader or `stop` ends it. Returns the reason.
     async fn run(
         &self,
         mut reports: Streaming<SiteReport>,
@@ -134,7 +136,7 @@ impl Session {
         end.unwrap_or_else(|| Error::new(Code::Unavailable, "the site ended the stream"))
     }
 
-    /// The site's certificate names it, if it has one.
+    /// Reads the site's Hello. If the site has a certificate, that determines its name.
     async fn greeting(&self, reports: &mut Streaming<SiteReport>) -> Result<SiteHello, Error> {
         let Some(Report::Hello(mut hello)) = next(reports).await? else {
             return Err(Error::invalid("the first report must be a Hello"));
@@ -142,7 +144,7 @@ impl Session {
         let caller = self.handle.caller();
         if caller.right == Right::Member(Role::Site) {
             if !hello.site.is_empty() && hello.site != caller.name {
-                let message = format!("its certificate is of site `{}`, and not of `{}`", caller.name, hello.site);
+                let message = format!("its certificate is for site `{}`, not for `{}`", caller.name, hello.site);
                 return Err(Error::new(Code::Denied, message));
             }
             hello.site.clone_from(&caller.name);
@@ -178,7 +180,7 @@ impl Session {
         }
     }
 
-    /// `has`: the texts that the site has, by job.
+    /// Sends the site its job list whenever that changes. `has` holds the revision of each job that the site already has.
     async fn outbound(&self, mut told: watch::Receiver<Told>, mut has: BTreeMap<String, u32>) -> Result<(), Error> {
         loop {
             let wanted = told.borrow_and_update().clone()?;
@@ -190,7 +192,8 @@ impl Session {
         }
     }
 
-    /// Sends missing texts. False: a text is no longer there, so the leader has a newer list already.
+    /// Sends the SQL of revisions that the site lacks. Returns false if a revision no longer exists, which means that
+    /// the leader already has a newer list.
     async fn send_texts(&self, wanted: &SiteWanted, has: &mut BTreeMap<String, u32>) -> Result<bool, Error> {
         for revision in &wanted.jobs {
             if has.get(&revision.job) == Some(&revision.revision) {
@@ -207,12 +210,12 @@ impl Session {
     }
 
     async fn send(&self, order: Order) -> Result<(), Error> {
-        let gone = |_| Error::new(Code::Unavailable, "the site takes no more orders");
+        let gone = |_| Error::new(Code::Unavailable, "the site accepts no more commands");
         self.out.send(Ok(SiteOrder { body: Some(order) })).await.map_err(gone)
     }
 }
 
-/// None: the site has ended the stream.
+/// Reads the next report. None if the site has closed the stream.
 async fn next(reports: &mut Streaming<SiteReport>) -> Result<Option<Report>, Error> {
     let report = reports.message().await.map_err(|status| Error::from_status(&status))?;
     let empty = || Error::invalid("a report without content");

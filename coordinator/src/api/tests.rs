@@ -1,4 +1,4 @@
-//! The rim over real connections, against a leader that answers what the test says.
+//! Tests of the API layer against a scripted leader, over real connections.
 
 mod links;
 
@@ -17,19 +17,19 @@ use tower::ServiceExt;
 
 pub(super) type Asked = Arc<Mutex<Vec<Request>>>;
 
-/// A leader that answers at once; what it was asked is kept.
+/// A fake leader that responds immediately and records the requests.
 pub(super) fn leader(answer: impl Fn(Request) -> Result<Response, Error> + Send + 'static) -> (Handle, Asked) {
     let (sender, mut mailbox) = mpsc::channel(4);
     let asked = Asked::default();
     let kept = asked.clone();
     tokio::spawn(async move {
         while let Some(message) = mailbox.recv().await {
-            // The recorder of charts asks by itself, at any time.
+            // Ignore the chart recorder, which polls on its own schedule.
             if let Message::Request { request, reply, .. } = message
                 && request != Request::Look(Look::Pulse)
             {
                 kept.lock().expect("no panics").push(request.clone());
-                // Whoever asked may have gone.
+                // The caller may have disconnected.
                 let _ = reply.send(answer(request));
             }
         }
@@ -45,7 +45,7 @@ pub(super) fn last(asked: &Asked) -> Option<Request> {
     asked.lock().expect("no panics").last().cloned()
 }
 
-/// The rim on free ports.
+/// The API servers on free ports.
 struct Rig {
     client: ControlClient<Channel>,
     asked: Asked,
@@ -68,7 +68,7 @@ impl Rig {
     }
 }
 
-/// An answer of each request's kind that carries something of the request.
+/// Returns a response of the request's kind that echoes part of the request.
 pub(super) fn echo(request: Request) -> Result<Response, Error> {
     let savepoint = |id: String| Response::Savepoint(Savepoint { id, ..Savepoint::default() });
     let state = |path: String| Response::State(StateDescription { path, ..StateDescription::default() });
@@ -147,7 +147,7 @@ pub(super) fn echo(request: Request) -> Result<Response, Error> {
 }
 
 #[tokio::test]
-async fn every_method_asks_the_leader_its_question_and_returns_its_answer() {
+async fn every_method_forwards_to_the_leader_and_returns_its_response() {
     let mut rig = Rig::new(echo).await;
     macro_rules! maps {
         ($method:ident($request:expr) => $ask:expr, $answer:pat if $right:expr) => {
@@ -217,7 +217,7 @@ async fn every_method_asks_the_leader_its_question_and_returns_its_answer() {
 }
 
 #[tokio::test]
-async fn errors_of_every_code_reach_the_client_as_they_were() {
+async fn errors_of_every_code_reach_the_client_unchanged() {
     use Code::*;
     let codes = [Invalid, NotFound, Conflict, NotLeader, Unavailable, Corrupt, Internal];
     let left = Mutex::new(codes.to_vec());
@@ -254,13 +254,13 @@ async fn requests_over_the_limits_are_refused_without_the_leader() {
 }
 
 #[tokio::test]
-async fn wrong_kind_of_answer_is_our_bug_and_no_panic() {
+async fn wrong_response_kind_is_an_internal_error() {
     let mut rig = Rig::new(|_| Ok(Response::Cluster(ClusterResponse::default()))).await;
     let error = Error::from_status(&rig.client.list_jobs(ListJobsRequest {}).await.expect_err("not jobs"));
     assert!(error.code == Code::Internal && error.message.contains("`Cluster`"), "{error}");
 }
 
-/// Events 1 and 2, then nothing, then 3 with the end.
+/// Scripted responses: events 1 and 2, then none, then event 3 and the end of the job.
 fn history(polls: &Mutex<u32>, request: Request) -> Result<Response, Error> {
     let Request::Events { job, after } = request else {
         return echo(request).map(|response| renamed(response, "id-7"));
@@ -288,7 +288,7 @@ fn renamed(response: Response, id: &str) -> Response {
 }
 
 #[tokio::test]
-async fn followed_events_come_once_each_until_the_job_has_ended() {
+async fn followed_events_arrive_once_until_the_job_ends() {
     let polls = Mutex::new(0);
     let mut rig = Rig::new(move |request| history(&polls, request)).await;
     let request = WatchEventsRequest { job: "pumps".into(), follow: true };
@@ -315,7 +315,7 @@ async fn stream_ends_with_its_error() {
 }
 
 #[tokio::test]
-async fn nobody_asks_on_for_a_listener_that_has_gone() {
+async fn polling_stops_when_the_client_disconnects() {
     let (sender, mut mailbox) = mpsc::channel(4);
     let (_close, closing) = watch::channel(false);
     let mut items = follow::events(Handle::new(sender), "j".into(), true, closing);
@@ -326,14 +326,14 @@ async fn nobody_asks_on_for_a_listener_that_has_gone() {
     answer(mailbox.recv().await);
     assert!(tokio_stream::StreamExt::next(&mut items).await.is_some());
     drop(items);
-    // The mailbox closes when the last one who could ask has gone; one question may have been under way.
+    // The mailbox closes when the last handle is dropped; one request may still have been in flight.
     while let Some(message) = mailbox.recv().await {
         answer(Some(message));
     }
 }
 
 #[tokio::test]
-async fn servers_end_when_told_and_their_streams_are_told_why() {
+async fn shutdown_ends_servers_and_notifies_streams() {
     let mut rig = Rig::new(echo).await;
     let request = LogsRequest { job: "j".into(), follow: true, ..Default::default() };
     let mut lines = rig.client.logs(request).await.expect("logs").into_inner();
@@ -407,7 +407,7 @@ async fn http_status_is_that_of_the_error() {
             assert_eq!(status.as_u16(), expected, "{path}");
             assert!(body.contains("because") && body.contains(ef_proto::wire::code_name(code)), "{body}");
         }
-        // A follower is healthy, though not the one to ask.
+        // A follower is healthy but not ready.
         let healthy = code == Code::NotLeader;
         assert_eq!(get(&handle, "/health").await.0.is_success(), healthy, "{code}");
     }
@@ -418,7 +418,7 @@ async fn http_status_is_that_of_the_error() {
 }
 
 #[tokio::test]
-async fn browser_that_asks_for_a_page_of_another_site_gets_no_consent() {
+async fn cross_origin_request_gets_no_cors_approval() {
     let (handle, asked) = leader(echo);
     for path in ["/api/v1/jobs", "/api/v1/jobs/j/cancel", "/metrics", "/health", "/nowhere"] {
         let request = axum::http::Request::options(path).header("host", "127.0.0.1:7071");

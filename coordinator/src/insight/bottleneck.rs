@@ -1,5 +1,5 @@
-//! Finds the operator that limits a job. A blocked task is only the victim: the cause is the busy task downstream of it, and
-//! within that task the operator that takes most of the time.
+//! Finds the operator that limits a job's throughput. A backpressured task is only a symptom: the cause is the busy
+//! task downstream, and within that task the operator that takes most of the time.
 
 use super::finding::{Severity, Subject};
 use super::pace::{Fresh, Pace};
@@ -9,32 +9,32 @@ use ef_proto::plan::{Edge, Exchange, Operator, OperatorKind, Plan, Task, Tasks};
 use ef_proto::wire::generated::control::Finding;
 use std::collections::BTreeSet;
 
-/// A task that is busy for this share of its time limits its job.
+/// A task that is busy for at least this share of its time is a bottleneck.
 const BUSY: f64 = 0.8;
-/// A task that is blocked for this share of its time waits for a bottleneck.
+/// A task that is blocked for at least this share of its time is backpressured by a bottleneck.
 const BLOCKED: f64 = 0.5;
-/// Rows that come in bursts let a task block others though it is busy for only this share of its time.
+/// With bursty input, a task can cause backpressure while it is busy for only this share of its time.
 const BUSY_IN_BURSTS: f64 = 0.4;
 
-/// A subtask with so many times the rows of the others has a hot key. Fewer rows in a second say nothing.
+/// A subtask has a hot key if it gets this many times the rows of the others. Rates below `SKEW_ROWS_MIN` are too low to judge.
 const SKEW: f64 = 3.0;
 const SKEW_ROWS_MIN: f64 = 5.0;
 
-/// The load of a task over all of its subtasks.
+/// The load of one task, across all of its subtasks.
 #[derive(Clone, Copy, Debug)]
 pub struct Load<'a> {
     pub task: &'a Task,
-    /// The subtask with the most load.
+    /// Index of the most loaded subtask.
     pub index: u32,
     pub pace: Pace,
-    /// The subtask that gets the most rows, and its rows in a second.
+    /// The subtask that gets the most rows, and its rows per second.
     hottest: (u32, f64),
     rows: f64,
     measured: u32,
 }
 
 impl<'a> Load<'a> {
-    /// None: no subtask is measured.
+    /// Returns None if no subtask has been measured.
     pub fn of(task: &'a Task, paces: Fresh<'_>) -> Option<Load<'a>> {
         let weight = |pace: &Pace| if pace.busy >= BUSY { 2.0 + pace.busy } else { pace.busy + pace.blocked };
         let mut subtasks = paces.of(task.root);
@@ -52,7 +52,7 @@ impl<'a> Load<'a> {
         Some(load)
     }
 
-    /// The rows of the hottest subtask, divided by the mean of all.
+    /// The input rate of the hottest subtask, divided by the mean of all subtasks.
     pub fn skew(&self) -> Option<f64> {
         let is_known = self.measured > 1 && self.measured == self.task.parallelism && self.hottest.1 >= SKEW_ROWS_MIN;
         is_known.then(|| self.hottest.1 * f64::from(self.measured) / self.rows)
@@ -63,7 +63,7 @@ impl<'a> Load<'a> {
         self.skew().is_some() && self.hottest.1 >= SKEW * others
     }
 
-    /// Each operator's share of the time in which the most loaded subtask is busy.
+    /// Splits the busy time of the most loaded subtask among the task's operators.
     pub fn shares(&self, plan: &Plan, paces: Fresh<'_>) -> Vec<(OperatorId, f64)> {
         let Load { task, index, pace, .. } = *self;
         let is_inside = |edge: &&Edge| edge.to != task.root && task.operators.contains(&edge.to);
@@ -77,7 +77,7 @@ impl<'a> Load<'a> {
         };
         let mut shares: Vec<(OperatorId, f64)> = task.operators.iter().map(own).collect();
         shares.sort_by(|a, b| b.1.total_cmp(&a.1));
-        // The task is blocked inside the operators that send to other tasks, or else inside its source.
+        // Subtract the blocked time from the operators that send to other tasks, and any remainder from the task's source.
         let mut blocked = pace.blocked;
         let sends = |id: OperatorId| plan.outputs_of(id).any(|edge| !is_inside(&edge));
         for waits in [&sends as &dyn Fn(OperatorId) -> bool, &|id| id == task.root] {
@@ -91,7 +91,7 @@ impl<'a> Load<'a> {
     }
 }
 
-/// The measured tasks of a job.
+/// The load of each measured task of a job.
 pub struct Loads<'a> {
     plan: &'a Plan,
     tasks: &'a Tasks,
@@ -105,7 +105,7 @@ impl<'a> Loads<'a> {
         Loads { plan, tasks, paces, loads: tasks.tasks.iter().filter_map(|task| Load::of(task, paces)).collect() }
     }
 
-    /// The largest share of time in which a task is busy.
+    /// The busy ratio of the busiest task.
     pub fn busiest(&self) -> Option<f64> {
         self.loads.iter().map(|load| load.pace.busy.min(1.0)).reduce(f64::max)
     }
@@ -114,7 +114,7 @@ impl<'a> Loads<'a> {
         self.loads.iter().map(|load| load.pace.blocked.min(1.0)).reduce(f64::max)
     }
 
-    /// Rows in a second that all sources read, and that all sinks get.
+    /// Total rows per second that the sources read, and that the sinks receive.
     pub fn rows(&self) -> (Option<f64>, Option<f64>) {
         let sum = |is: fn(&OperatorKind) -> bool| {
             let operators = self.plan.operators.iter().filter(|op| is(&op.kind));
@@ -123,7 +123,7 @@ impl<'a> Loads<'a> {
         (sum(|kind| matches!(kind, OperatorKind::Source(_))), sum(|kind| matches!(kind, OperatorKind::Sink(_))))
     }
 
-    /// The bottleneck, or else a skew that the job bears so far.
+    /// Reports the bottleneck or, if there is none, a data skew that does not limit the job yet.
     pub fn finding(&self, job: Subject<'_>) -> Option<Finding> {
         if let Some(load) = self.loads.iter().rfind(|load| load.pace.busy >= BUSY) {
             return self.busy(job, load);
@@ -179,28 +179,29 @@ impl<'a> Loads<'a> {
         Some(Finding { operator: op.id.to_string(), ..finding })
     }
 
-    /// A task is blocked, and no task downstream is busy.
+    /// Builds the finding for a blocked task that has no busy task downstream.
     fn blocked(&self, job: Subject<'_>, load: &Load<'_>, sends: bool) -> Option<Finding> {
         let operators = || load.task.operators.iter().filter_map(|id| self.plan.operator(*id));
         let sink = operators().find(|op| matches!(op.kind, OperatorKind::Sink(_))).filter(|_| !sends);
         let (op, share) = (sink.or(operators().next_back())?, percent(load.pace.blocked));
         let (text, mend) = match sink {
             Some(_) => (
-                format!("`{}` is the bottleneck: its task waits {share} of the time for it to take rows.", op.name),
+                format!("`{}` is the bottleneck: its task waits {share} of the time for it to accept rows.", op.name),
                 mend(op),
             ),
             None => (
                 format!(
-                    "The exchange behind `{}` is the bottleneck: its task is blocked {share} of the time, and no task downstream is busy.",
+                    "The exchange after `{}` is the bottleneck: its task is blocked {share} of the time, and \
+                     no task downstream is busy.",
                     op.name
                 ),
-                "Look at the network between the workers, and at checkpoints whose alignment takes long.",
+                "Check the network between the workers, and whether checkpoint alignment takes long.",
             ),
         };
         Some(Finding { operator: op.id.to_string(), ..job.finds(Severity::Warning, "bottleneck", text, mend, &[]) })
     }
 
-    /// The first operators of the tasks that get rows from this one, directly or not.
+    /// The head operators of all tasks downstream of this one.
     fn downstream(&self, task: &Task) -> BTreeSet<OperatorId> {
         let mut reached: BTreeSet<OperatorId> = task.operators.iter().copied().collect();
         for op in &self.plan.operators {
@@ -212,7 +213,7 @@ impl<'a> Loads<'a> {
         roots.filter(|root| *root != task.root && reached.contains(root)).collect()
     }
 
-    /// The exchange that divides a task's rows by a key: `hash(device)`.
+    /// Describes the exchange that partitions a task's input by key, such as `hash(device)`.
     fn key(&self, task: &Task) -> Option<String> {
         let edge = self.plan.inputs_of(task.root).find(|edge| matches!(edge.exchange, Exchange::Hash(_)))?;
         Some(ef_proto::plan::edge_text(self.plan, edge).split(", changelog").next()?.to_string())
@@ -221,9 +222,9 @@ impl<'a> Loads<'a> {
     fn skew_mend(&self, task: &Task) -> String {
         match self.key(task) {
             Some(key) => format!(
-                "Rows come by `{key}`, and all rows of one key go to one subtask, so more subtasks do not help. Add a column \
-                 to the key, or filter the hot key out (often it is NULL or a default) if nobody needs its rows. Both change \
-                 the results."
+                "Rows are partitioned by `{key}`, and all rows of one key go to one subtask, so more \
+                 subtasks do not help. Add a column to the key, or filter the hot key out (often it is NULL \
+                 or a default) if its rows are not needed. Both change the results."
             ),
             None => "One partition or file of the input has most of the rows. Spread them more evenly where they are written.".into(),
         }
@@ -238,7 +239,8 @@ fn hot_subtask(load: &Load<'_>) -> String {
 fn mend(op: &Operator) -> &'static str {
     match op.kind {
         OperatorKind::Sink(_) => {
-            "The table's server or disk takes rows more slowly than they come. Look at its load, or write with more subtasks."
+            "The table's server or disk accepts rows more slowly than they arrive. Check its load, or write \
+             with more subtasks."
         }
         OperatorKind::Source(_) => {
             "The job reads as fast as it can, which is normal while it catches up. If its lag grows, give it more subtasks."

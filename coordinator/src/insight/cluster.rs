@@ -1,32 +1,33 @@
-//! The findings that are about no job: workers, versions, certificates, refused calls, and the coordinator's disk.
+//! Findings that do not concern a job: workers, versions, certificates, refused calls, and the coordinator's disk.
 
 use super::finding::{Severity, Subject};
 use super::words::{counted, quoted, size, span};
 use ef_proto::wire::generated::control::Finding;
 use std::path::Path;
 
-/// A certificate is renewed at half of its life. One with less than this share left has missed that.
+/// Certificates are renewed halfway through their lifetime. One with less than this share left has missed its renewal.
 const LIFE_MIN: f64 = 0.2;
 
-pub const DISK_MEND: &str = "Make room on the disk of --data-dir; `du` shows what fills it. Move files that are not \
-    EdgeFlow's and finished files of tables elsewhere, or dispose of old savepoints. Delete nothing else in the data \
-    directory. Jobs go on by themselves.";
+pub const DISK_MEND: &str = "Free up space on the disk of --data-dir; `du` shows what fills it. Move files that are not EdgeFlow's and \
+ finished files of tables elsewhere, or dispose of old savepoints. Delete nothing else in the data \
+ directory. Jobs resume automatically.";
 
-/// Refused calls are a finding for so long after the last.
+/// Refused calls are reported for this long after the last one.
 const REFUSED_MS: u64 = 300_000;
 
-/// The coordinator's disk is short of room below both of these.
+/// The coordinator's disk is low on space when it is below both of these thresholds.
 const FREE_SHARE_MIN: f64 = 0.05;
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
 pub fn lost_worker(id: &str, silent_ms: u64) -> Finding {
     let text = format!("Worker `{id}` has not reported for {}.", span(silent_ms));
-    let mend = "Look at its machine and its log, and start it again. If it is gone for good, cordon it.";
+    let mend = "Check its machine and its log, and start it again. If it is gone for good, cordon it.";
     let commands = [format!("efctl describe worker {}", quoted(id)), format!("efctl cordon {}", quoted(id))];
     Subject::named("worker", id).finds(Severity::Warning, "worker_lost", text, mend, &commands)
 }
 
-/// `machines`: each worker and site that is connected, with its version.
+/// Reports machines whose version differs from the coordinator's. `machines` are the connected workers and sites with
+/// their versions.
 pub fn versions<'a>(own: &str, machines: impl Iterator<Item = (Subject<'a>, &'a str)>) -> Option<Finding> {
     let mut others = machines.filter(|(_, version)| !version.is_empty() && *version != own);
     let (first, version) = others.next()?;
@@ -49,8 +50,8 @@ pub fn certificate(holder: Subject<'_>, issued_at_ms: u64, expires_at_ms: u64, n
         return None;
     }
     let (severity, when) = match left_ms {
-        0 => (Severity::Critical, format!("ended {} ago", span(now_ms - expires_at_ms))),
-        _ => (Severity::Warning, format!("ends in {}, and was not renewed", span(left_ms))),
+        0 => (Severity::Critical, format!("expired {} ago", span(now_ms - expires_at_ms))),
+        _ => (Severity::Warning, format!("expires in {}, and was not renewed", span(left_ms))),
     };
     if holder.name.is_empty() {
         let mend = "Put a new certificate into the file of --tls-cert; it is read without a restart.";
@@ -68,11 +69,11 @@ pub fn certificate(holder: Subject<'_>, issued_at_ms: u64, expires_at_ms: u64, n
     Some(holder.finds(severity, "certificate", text, mend, &commands))
 }
 
-/// Calls with a token or a certificate that is not valid.
+/// Statistics on calls that were refused for an invalid token or certificate.
 #[derive(Clone, Debug, Default)]
 pub struct Refused {
     pub calls: u64,
-    /// The last of them.
+    /// Time of the last refused call.
     pub at_ms: u64,
     pub from: String,
     pub reason: String,
@@ -81,12 +82,12 @@ pub struct Refused {
 pub fn refused(refused: &Refused, now_ms: u64) -> Option<Finding> {
     let ago_ms = Some(now_ms.saturating_sub(refused.at_ms)).filter(|ms| refused.calls > 0 && *ms < REFUSED_MS)?;
     let text = format!("A caller at {} was refused {} ago: {}", refused.from, span(ago_ms), refused.reason);
-    let mend = "Give that person, script or machine a valid token. If nobody knows the address, block it.";
+    let mend = "Give that person, script or machine a valid token. If the address is unknown, block it.";
     let commands = ["efctl token list".to_string(), "efctl token create --role ROLE".into()];
     Some(Subject::COORDINATOR.finds(Severity::Warning, "refused", text, mend, &commands))
 }
 
-/// `directory`: the data directory, or None for a caller who may not learn paths.
+/// Reports low disk space. `directory` is the data directory, or None if the caller may not see paths.
 pub fn disk(directory: Option<&Path>, free: u64, total: u64) -> Option<Finding> {
     (free < FREE_BYTES_MIN && (free as f64) < total as f64 * FREE_SHARE_MIN).then(|| {
         let path = directory.map_or(String::new(), |directory| format!(" `{}`", directory.display()));

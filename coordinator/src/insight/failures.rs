@@ -1,8 +1,8 @@
-//! A job's failures with their causes. They are read from its events, which are in the log and so outlive the leader.
+//! A job's failures and their causes, parsed from its events, which are in the replicated log and so survive a leader change.
 
 use ef_proto::wire::generated::control::{Failure, JobEvent};
 
-/// The newest first. Equal failures that follow each other are one entry.
+/// Lists the failures, newest first. Consecutive identical failures are merged into one entry.
 pub fn failures(events: impl Iterator<Item = JobEvent>) -> Vec<Failure> {
     let mut failures: Vec<Failure> = Vec::new();
     for JobEvent { at_ms, kind, message, .. } in events {
@@ -27,7 +27,8 @@ pub fn failures(events: impl Iterator<Item = JobEvent>) -> Vec<Failure> {
     failures
 }
 
-/// A cause is `[OPERATOR ]on worker `ID`: [in OPERATOR: ]effect: …: root cause`, or names a worker in another way.
+/// Parses a failure message of the form ``[OPERATOR ]on worker `ID`: [in OPERATOR: ]effect: …: root cause``, or one
+/// that names a worker in another way.
 fn parsed(text: &str) -> Failure {
     let worker = text.split_once("worker `").and_then(|(_, rest)| rest.split_once('`')).map_or("", |(id, _)| id);
     let (operator, rest) = text.split_once(&format!("on worker `{worker}`: ")).unwrap_or(("", text));
@@ -39,7 +40,7 @@ fn parsed(text: &str) -> Failure {
     Failure { worker: worker.into(), operator, message: text.into(), causes, ..Failure::default() }
 }
 
-/// Splits at each `: ` that is outside of quotes and brackets: those may hold a row or a name.
+/// Splits at each `: ` outside of quotes and brackets, which may contain a row or a name.
 fn parts(text: &str) -> Vec<&str> {
     let (mut parts, mut start, mut depth, mut quote) = (Vec::new(), 0, 0u32, None);
     for (at, c) in text.char_indices() {

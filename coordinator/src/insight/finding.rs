@@ -1,11 +1,11 @@
-//! How a finding is made, and the order of a list of them.
+//! Creating and sorting findings, the diagnoses that `efctl why` shows.
 
 use ef_proto::wire::generated::control::{Finding, Findings};
 
-/// A list has at most so many. One cause, such as a lost store, gives a finding for each job.
+/// Maximum number of findings in a list. A single cause, such as a lost state store, produces a finding for every job.
 const LISTED_MAX: usize = 50;
 
-/// The worst first.
+/// The severity of a finding, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
     /// Results are missing now, or will be soon.
@@ -28,10 +28,10 @@ impl Severity {
     }
 }
 
-/// What findings are about.
+/// The job, worker, site or coordinator that a finding concerns.
 #[derive(Clone, Copy, Debug)]
 pub struct Subject<'a> {
-    /// job, worker, site or coordinator.
+    /// The kind of subject: `job`, `worker`, `site` or `coordinator`.
     pub about: &'static str,
     pub id: &'a str,
     pub name: &'a str,
@@ -59,7 +59,7 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// Puts the worst first, and keeps the order of equals.
+/// Sorts by severity, worst first. The sort is stable.
 pub fn sort(findings: &mut [Finding]) {
     findings.sort_by_key(|finding| Severity::ALL.iter().position(|severity| severity.name() == finding.severity));
 }

@@ -1,4 +1,5 @@
-//! The figures of the last hour, for charts: a point every 5 s for ten minutes, and means of 30 s before that. A job takes 10 kB.
+//! The metrics of the last hour, for charts: a point every 5 s for the last ten minutes, and 30 s means before that.
+//! One job takes 10 kB.
 
 use ef_proto::wire::generated::control::{Chart, Charts};
 use std::collections::{BTreeMap, VecDeque};
@@ -9,10 +10,10 @@ const FINE_MS: u64 = 600_000;
 const COARSE_STEP_MS: u64 = 30_000;
 const KEPT_MS: u64 = 3_600_000;
 
-/// More jobs and sites than this have no charts.
+/// Maximum number of series. Jobs and sites beyond this have no charts.
 const SERIES_MAX: usize = 5_000;
 
-/// NaN: not measured.
+/// The metric values of one chart point. NaN means not measured.
 pub type Values = [f32; 8];
 
 pub const CLUSTER: &str = "cluster";
@@ -26,7 +27,7 @@ const NAMES: [(&str, &[&str]); 3] = [
     (SITE, &["backlog_rows", "backlog_bytes", "free_bytes"]),
 ];
 
-/// In the order of [`NAMES`].
+/// Builds a point from values in the order of [`NAMES`].
 pub fn values(known: &[Option<f64>]) -> Values {
     std::array::from_fn(|at| known.get(at).copied().flatten().map_or(f32::NAN, |value| value as f32))
 }
@@ -34,7 +35,7 @@ pub fn values(known: &[Option<f64>]) -> Values {
 #[derive(Debug, Default)]
 struct Series {
     coarse: VecDeque<(u64, Values)>,
-    /// The points that the last coarse one is the mean of.
+    /// Number of fine points averaged into the last coarse point.
     merged: f32,
     fine: VecDeque<(u64, Values)>,
 }
@@ -72,7 +73,7 @@ impl History {
             self.0.insert(key.into(), Series::default());
         }
         let Some(series) = self.0.get_mut(key) else { return };
-        // The clock was set back: the points of the time that comes again go.
+        // If the clock was set back, drop the points that are now in the future.
         for points in [&mut series.fine, &mut series.coarse] {
             while points.pop_back_if(|(last_ms, _)| *last_ms >= at_ms).is_some() {}
         }
@@ -80,7 +81,7 @@ impl History {
         series.age(at_ms);
     }
 
-    /// Drops the points that are too old, also of jobs that have ended.
+    /// Drops expired points in all series, including those of ended jobs.
     pub fn age(&mut self, now_ms: u64) {
         self.0.retain(|_, series| {
             series.age(now_ms);
@@ -100,7 +101,7 @@ impl History {
         Charts { charts: names.iter().enumerate().map(chart).collect() }
     }
 
-    /// All points, as [`write_line`] writes them.
+    /// Serializes all points in the format of [`write_line`].
     pub fn lines(&self) -> String {
         let mut text = String::new();
         for (key, series) in &self.0 {
@@ -109,7 +110,7 @@ impl History {
         text
     }
 
-    /// Adds the point of a line. A line that does not read, such as one that a crash has cut, adds none.
+    /// Parses a line and adds its point. A malformed line, such as one truncated by a crash, is ignored.
     pub fn read_line(&mut self, line: &str) {
         let fields: Vec<&str> = line.split('\t').collect();
         let [at_ms, key, numbers @ ..] = &fields[..] else { return };
@@ -121,9 +122,9 @@ impl History {
     }
 }
 
-/// Time, key and values, with tabs between them.
+/// Appends a line with the time, the key and the values, separated by tabs.
 pub fn write_line(text: &mut String, key: &str, at_ms: u64, values: &Values) {
-    // A string takes all text.
+    // Writing to a String cannot fail.
     let _ = write!(text, "{at_ms}\t{key}");
     for value in values {
         let _ = if value.is_nan() { write!(text, "\t") } else { write!(text, "\t{value}") };

@@ -1,4 +1,4 @@
-//! The findings of one job: why it does not run or waits, what limits it, and which rows it loses.
+//! Diagnoses one job: why it is not running or is stalled, what limits its throughput, and which rows it loses.
 
 use super::bottleneck::Loads;
 use super::finding::{self, Severity, Subject};
@@ -11,28 +11,28 @@ use ef_proto::wire::generated::control::Finding;
 pub struct Facts<'a> {
     pub job: Subject<'a>,
     pub state: JobState,
-    /// As `Job.reason` and `Job.waits`.
+    /// This field and the next have the same meaning as `Job.reason` and `Job.waits`.
     pub reason: &'a str,
     pub waits: Option<Kind>,
     /// The path of the newest checkpoint.
     pub checkpoint: Option<String>,
-    /// A new text or parallelism waits for a checkpoint.
+    /// Whether a new revision or parallelism is waiting for a checkpoint.
     pub is_changing: bool,
-    /// None: the job has not run under this leader.
+    /// The load of the tasks. None if the job has not run under this leader.
     pub loads: Option<&'a Loads<'a>>,
-    /// Losses that have grown lately: the counter, its sum, and the first bad row.
+    /// Loss counters that have grown recently, each with its total and the first bad row.
     pub losses: Vec<(Counter, u64, Option<&'a str>)>,
-    /// What is the matter at the job's sites.
+    /// The findings about the job's sites.
     pub sites: Vec<Finding>,
 }
 
-/// At least one, the worst first.
+/// Returns the job's findings, worst first. There is always at least one.
 pub fn findings(mut facts: Facts<'_>) -> Vec<Finding> {
-    // A site's own finding says more than the reason that it gives its job.
+    // A site's own finding is more specific than the job's stall reason, so report only the former.
     let is_told = facts.waits == Some(Kind::Site) && !facts.sites.is_empty();
     let mut found = std::mem::take(&mut facts.sites);
     found.extend(failed(&facts));
-    // A task that waits for a server counts as busy.
+    // A task that waits for a server counts as busy, so look for a bottleneck only if rows are flowing.
     let is_moving = facts.state == JobState::Running && facts.waits.is_none_or(|kind| kind >= Kind::Checkpoint);
     found.extend(facts.loads.filter(|_| is_moving).and_then(|loads| loads.finding(facts.job)));
     found.extend(facts.waits.filter(|_| !is_told).map(|kind| waits(&facts, kind)));
@@ -66,12 +66,13 @@ fn failed(facts: &Facts<'_>) -> Option<Finding> {
     })
 }
 
-const STORE_MEND: &str = "Make the state store reachable and writable again; the job then goes on by itself. If its bucket or \
-    directory was deleted, restore it from a backup. Without one, create it again and submit the job anew: its old state is gone.";
+const STORE_MEND: &str = "Make the state store reachable and writable again; the job then resumes automatically. If its bucket or \
+ directory was deleted, restore it from a backup. Without one, create it again and submit the job from \
+ scratch: its old state is gone.";
 
-/// A store that does not answer has lost nothing, so this text says nothing of a new start.
+/// An unreachable store has lost no data, so this advice does not suggest starting from scratch.
 const STORE_AWAY_MEND: &str =
-    "Start the state store, or mend the way to it. The job keeps its state and goes on by itself.";
+    "Start the state store, or fix the connection to it. The job keeps its state and resumes automatically.";
 
 fn store_mend(cause: &str) -> &'static str {
     if cause.contains("Connection refused") { STORE_AWAY_MEND } else { STORE_MEND }
@@ -88,22 +89,24 @@ fn failure_mend(cause: &str) -> &'static str {
             "Start the worker again, or another one."
         }
         _ if cause.contains("in Source(") => {
-            "If a row cannot be read, mend it where it lies, or give the table an 'error.table' for such rows, or let its format skip them, as 'json.ignore-parse-errors' = 'true' does."
+            "If a row cannot be read, fix it in the source, or give the table an 'error.table' for such \
+             rows, or let its format skip them, as 'json.ignore-parse-errors' = 'true' does."
         }
         _ => {
-            "Mend the cause. If one row causes it each time, change the query: TRY_CAST, or a WHERE that leaves the row out."
+            "Fix the cause. If one row causes it each time, change the query: TRY_CAST, or a WHERE that \
+             leaves the row out."
         }
     }
 }
 
 fn waits(facts: &Facts<'_>, kind: Kind) -> Finding {
     let Facts { job, reason, .. } = *facts;
-    // A checkpoint that waits for tasks is a symptom of their load.
+    // A checkpoint that waits for tasks is a symptom of their load, not a store problem.
     let is_slow = kind == Kind::Checkpoint && reason.contains("waits for `");
     let with_job = |command: &str| command.replace("JOB", job.id);
     let (lead, mend, commands): (&str, &str, &[&str]) = match kind {
         Kind::Disk => (
-            "waits for room on a disk",
+            "waits for free space on a disk",
             super::cluster::DISK_MEND,
             &["efctl savepoint list", "efctl savepoint dispose ID"],
         ),
@@ -112,11 +115,11 @@ fn waits(facts: &Facts<'_>, kind: Kind) -> Finding {
         }
         Kind::Server => (
             "waits for a server",
-            "Start that server, or mend its address or password in the table; the job then goes on by itself.",
+            "Start that server, or fix its address or password in the table; the job then resumes automatically.",
             &["efctl logs JOB", "efctl submit FILE --replace JOB"],
         ),
         Kind::Room => (
-            "waits for room in a log",
+            "waits for free space in a log",
             "Bring back the receiver of these rows, or give the log a greater size in its table.",
             &["efctl submit FILE --replace JOB"],
         ),
@@ -135,7 +138,7 @@ fn waits(facts: &Facts<'_>, kind: Kind) -> Finding {
         ),
         Kind::Checkpoint if is_slow => (
             "waits for a checkpoint",
-            "A barrier waits behind the rows of a slow operator, or a snapshot is slow. Mend the bottleneck first.",
+            "A barrier waits behind the rows of a slow operator, or a snapshot is slow. Fix the bottleneck first.",
             &["efctl describe job JOB"],
         ),
         Kind::Checkpoint => ("completes no checkpoint", store_mend(reason), &["efctl get checkpoints JOB"]),
@@ -146,7 +149,7 @@ fn waits(facts: &Facts<'_>, kind: Kind) -> Finding {
         ),
         Kind::Site => (
             "waits for a site",
-            "Look at that site: its own page and `efctl why` there say more.",
+            "Check that site: its own web UI and `efctl why` there show more.",
             &["efctl get sites -o wide"],
         ),
     };
@@ -160,10 +163,11 @@ fn loss(job: Subject<'_>, counter: Counter, sum: u64, first: Option<&str>) -> Fi
     let first = first.map(|first| format!(" The first: {first}")).unwrap_or_default();
     let mend = match counter {
         Counter::BadRows | Counter::FailedFields => {
-            "Mend the sender, or the table's columns and format. An 'error.table' keeps such rows; if there is one, they are in it."
+            "Fix the sender, or the table's columns and format. An 'error.table' keeps such rows; if there \
+             is one, they are in it."
         }
         Counter::LateRows => "Allow more disorder in WATERMARK FOR, or keep such rows in a 'late.table'.",
-        _ => "The job's events and log say which rows they are.",
+        _ => "The job's events and log show which rows they are.",
     };
     let text = format!("The job leaves input out: {sum} {counter}. {}{first}", counter.help());
     job.finds(Severity::Warning, "losses", text, mend, &[format!("efctl describe job {}", job.id)])

@@ -1,5 +1,6 @@
-//! What people look at: the load of a job's tasks and its bottleneck, findings with their mends, sampled rows, traces, and the
-//! figures of the last hour. Pure. The leader feeds it and answers with it; no rule of the leader depends on it.
+//! Diagnostics for users: task load and bottlenecks, findings with their remedies, sampled rows, traces, and the
+//! metrics of the last hour. No I/O. The leader feeds this module and answers queries from it, but none of the leader's
+//! decisions depend on it.
 
 pub mod bottleneck;
 pub mod cluster;

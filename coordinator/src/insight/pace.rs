@@ -1,4 +1,4 @@
-//! The rates of each subtask, as means over the last seconds. The values of single heartbeats jump too much to judge by.
+//! The rates of each subtask, as moving averages over the last few seconds. Single heartbeats are too noisy to use directly.
 
 use ef_proto::counters::Counter;
 use ef_proto::ids::{Incarnation, OperatorId, SubtaskId};
@@ -6,21 +6,21 @@ use ef_proto::rpc::SubtaskLoad;
 use ef_proto::wire::generated::control::TaskTime;
 use std::collections::BTreeMap;
 
-/// The weight of a heartbeat falls to a third within this time.
+/// Time constant of the moving average: a heartbeat's weight falls to about a third within this time.
 const MEMORY_MS: f64 = 2_500.0;
 
-/// A rate over less time is not shown.
+/// Minimum measured time before a rate is shown.
 const MEASURED_MS: f64 = 500.0;
 
-/// What a subtask does: rows in a second, and shares of its time from 0 to 1.
+/// A subtask's rows per second, and the shares of its time, from 0 to 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Pace {
     pub rows_in: f64,
     pub rows_out: f64,
-    /// Only the first operator of a task has these two.
+    /// `busy` and `blocked` are only set for the head operator of a task.
     pub busy: f64,
     pub blocked: f64,
-    /// The other operators have this: the time in the operator and in those that it calls.
+    /// For chained operators: the share of time spent in this operator and those that it calls.
     pub work: f64,
 }
 
@@ -32,7 +32,7 @@ impl Pace {
     }
 }
 
-/// Rows in, rows out, and milliseconds: busy, blocked, work.
+/// Rows in, rows out, and the busy, blocked and work time in milliseconds.
 type Amounts = [f64; 5];
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ struct Track {
     incarnation: Incarnation,
     at_ms: u64,
     counted: Amounts,
-    /// Weighted sums of what the heartbeats have added, and of the times between them.
+    /// Exponentially weighted sums of the counter increments, and of the time between heartbeats.
     sums: Amounts,
     elapsed_ms: f64,
 }
@@ -66,7 +66,7 @@ impl Paces {
         (track.at_ms, track.counted, track.elapsed_ms) = (now_ms, counted, track.elapsed_ms * kept + elapsed_ms);
     }
 
-    /// The paces of the subtasks that have reported since this time.
+    /// Returns a view of the rates of the subtasks that have reported since `since_ms`.
     pub fn since(&self, since_ms: u64) -> Fresh<'_> {
         Fresh { paces: self, since_ms }
     }
@@ -95,13 +95,13 @@ impl<'a> Fresh<'a> {
         self.paces.0.range(all).filter_map(move |(subtask, track)| Some((subtask.index, self.pace(track)?)))
     }
 
-    /// The sum over an operator's subtasks. None: none is measured.
+    /// Sums a rate over an operator's subtasks. None if no subtask has been measured.
     pub fn sum(self, operator: OperatorId, rate: fn(&Pace) -> f64) -> Option<f64> {
         self.of(operator).map(|(_, pace)| rate(&pace)).reduce(|a, b| a + b)
     }
 }
 
-/// A rate with three digits, and without the remainder of rows that came long ago.
+/// Rounds a rate to about three digits, which also removes the decaying remainder of old rows.
 pub fn rounded(rate: f64) -> f64 {
     let scale = if rate >= 100.0 { 1.0 } else { 100.0 };
     (rate * scale).round() / scale

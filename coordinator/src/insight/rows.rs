@@ -1,11 +1,11 @@
-//! The sampled rows of one table, in the leader's memory.
+//! The sampled rows of one table, held in the leader's memory.
 
 use ef_proto::rpc::Sample;
 use std::collections::VecDeque;
 
 pub const ROWS_MAX: usize = 300;
 
-/// All tables together, and one of them.
+/// Memory limits for the samples of all tables together, and of one table.
 const BYTES_MAX: usize = 32 << 20;
 const TABLE_BYTES_MAX: usize = 256 << 10;
 
@@ -13,7 +13,7 @@ const TABLE_BYTES_MAX: usize = 256 << 10;
 pub struct Rows {
     pub rows: VecDeque<String>,
     bytes: usize,
-    /// The number of the first row that is kept.
+    /// The sequence number of the oldest retained row.
     pub first: u64,
     pub skipped: u64,
     /// When the workers were last asked for rows.
@@ -21,7 +21,8 @@ pub struct Rows {
 }
 
 impl Rows {
-    /// `jobs` share the memory. `keeps_first`: the first rows stay, and later ones are only counted.
+    /// Adds a sample. The memory limit is shared among `jobs` jobs. With `keeps_first`, the first rows are retained and
+    /// later ones only counted.
     pub fn add(&mut self, sample: Sample, jobs: usize, keeps_first: bool) {
         self.skipped += sample.skipped;
         for row in sample.rows {

@@ -1,4 +1,4 @@
-//! Sites as rows of a list, and their findings: away, cloned, or with a disk that fills.
+//! Builds the rows of the site list, and the findings about sites: offline, cloned, or running out of disk space.
 
 use super::finding::{Severity, Subject};
 use super::words::{percent, quoted, size, span};
@@ -6,14 +6,14 @@ use ef_proto::backlog::{Known, by_now, full_in_ms};
 use ef_proto::standstill::Kind;
 use ef_proto::wire::generated::control::{Finding, Site, SiteJob, SiteRow};
 
-/// A site that is away is said to fill its disk when it has room for less than this time.
+/// An offline site gets a disk finding when its space is estimated to run out within this time.
 const SOON_MS: u64 = 6 * 3_600_000;
 
-/// A connected site is said to fill its disk when its logs are so full, or its disk has so little room.
+/// A connected site gets a disk finding when one of its logs is this full, or its free space is below `FREE_BYTES_MIN`.
 const FILLED: f64 = 0.5;
 const FREE_BYTES_MIN: u64 = 8 << 20;
 
-/// The row of a site, with the backlog of these jobs.
+/// Builds a site's row in the site list, with the backlog of the given jobs.
 pub fn row(site: &Site, jobs: &[SiteJob], now_ms: u64) -> SiteRow {
     let (backlog, known) = by_now(site, jobs, now_ms);
     let wanted = || jobs.iter().filter(|job| job.wanted > 0);
@@ -37,7 +37,7 @@ pub fn row(site: &Site, jobs: &[SiteJob], now_ms: u64) -> SiteRow {
     }
 }
 
-/// All sites on one list, each before those below it.
+/// Flattens all sites into one list, each followed by its child sites.
 pub fn rows(sites: &[Site], now_ms: u64) -> Vec<SiteRow> {
     let with_those_below = |site: &Site| {
         let below = site.below.iter().map(|below| SiteRow {
@@ -52,22 +52,22 @@ pub fn rows(sites: &[Site], now_ms: u64) -> Vec<SiteRow> {
     sites.iter().flat_map(with_those_below).collect()
 }
 
-/// The worst that is the matter with a site, as far as it concerns these jobs.
+/// Returns the most severe finding about a site, considering only the given jobs.
 pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     let (name, subject, is_away) = (&site.name, Subject::named("site", &site.name), site.state == "AWAY");
     let describe = || format!("efctl describe site {}", quoted(name));
-    let away = || format!("Site `{name}` has been away for {}", span(now_ms.saturating_sub(site.seen_at_ms)));
-    let room = "Make room on its disk, or give the table a greater 'offline.max-size'.";
+    let away = || format!("Site `{name}` has been offline for {}", span(now_ms.saturating_sub(site.seen_at_ms)));
+    let room = "Free up space on its disk, or give the table a greater 'offline.max-size'.";
     let full = jobs.iter().find(|job| [Kind::Disk, Kind::Room].iter().any(|kind| job.waits == kind.name()));
     if let Some(job) = full.filter(|_| !is_away) {
-        let text = format!("Site `{name}` has no more room: {}", job.reason);
+        let text = format!("Site `{name}` is out of space: {}", job.reason);
         return Some(subject.finds(Severity::Critical, "site_disk", text, room, &[describe()]));
     }
     if let Some(left_ms) = full_in_ms(site, jobs, now_ms).filter(|ms| *ms < SOON_MS) {
         let when = if left_ms == 0 { "by now".into() } else { format!("in {}", span(left_ms)) };
         let waiting = size(by_now(site, jobs, now_ms).0.bytes);
         let text =
-            format!("{}, and its disk fills: about {waiting} wait there, and it has no more room {when}.", away());
+            format!("{}, and its disk fills: about {waiting} wait there, and it is out of space {when}.", away());
         return Some(subject.finds(
             Severity::Critical,
             "site_disk",
@@ -77,7 +77,7 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
         ));
     }
     if is_away {
-        let mend = "Look at its link and its power; its rows wait there. Delete it only if it will not come back.";
+        let mend = "Check its link and its power; its rows wait there. Delete it only if it will not come back.";
         let commands = [describe(), format!("efctl delete site {}", quoted(name))];
         return Some(subject.finds(Severity::Warning, "site_away", away() + ".", mend, &commands));
     }
@@ -85,12 +85,12 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     let filled = logs.map(|log| log.bytes as f64 / log.limit_bytes as f64).fold(0.0, f64::max);
     if filled >= FILLED {
         let text = format!("The disk of site `{name}` fills: its log of waiting rows is {} full.", percent(filled));
-        let mend = format!("Its link is too slow, or the job here does not take the rows. {room}");
+        let mend = format!("Its link is too slow, or the job here does not accept the rows. {room}");
         return Some(subject.finds(Severity::Warning, "site_disk", text, &mend, &[describe()]));
     }
     if (1..FREE_BYTES_MIN).contains(&site.free_bytes) {
         let text = format!("The disk of site `{name}` fills: {} are free.", size(site.free_bytes));
-        return Some(subject.finds(Severity::Warning, "site_disk", text, "Make room on its disk.", &[describe()]));
+        return Some(subject.finds(Severity::Warning, "site_disk", text, "Free up space on its disk.", &[describe()]));
     }
     (site.state == "CLONED").then(|| {
         let text = format!("Two machines dial as site `{name}`.");

@@ -1,4 +1,4 @@
-//! Findings from made-up loads, failures from events, and the history over a simulated hour.
+//! Tests of findings from synthetic loads, failures parsed from events, and the metric history over a simulated hour.
 
 use super::bottleneck::Loads;
 use super::failures::failures;
@@ -14,7 +14,7 @@ use ef_proto::plan::{Calc, Edge, Exchange, Operator, OperatorKind, Output, Plan,
 use ef_proto::rpc::{Sample, SubtaskLoad};
 use ef_proto::wire::generated::control::{Backlog, Finding, JobEvent, Site, SiteJob};
 
-/// Two tasks of four subtasks: `read` and `parse`, then by a key `count`, `score` and `write`.
+/// A plan of two tasks with four subtasks each: `read` and `parse`, then, after a keyed exchange, `count`, `score` and `write`.
 fn plan() -> Plan {
     let operator = |(id, name): (u64, &str)| {
         let sink = Sink {
@@ -59,10 +59,11 @@ fn plan() -> Plan {
     }
 }
 
-/// What a subtask does in a second: rows, and milliseconds busy, blocked, and in the operator with those that it calls.
+/// One second of a subtask: its rows, and its milliseconds busy, blocked, and in the operator including those that it calls.
 type Second = [u64; 4];
 
-/// The finding after each of so many seconds. `does` gets the second, the operator and the subtask.
+/// Simulates `seconds` seconds and returns the finding after each. `does` is called with the second, the operator and
+/// the subtask.
 fn watch(seconds: u64, does: impl Fn(u64, u64, u32) -> Second) -> Vec<Option<Finding>> {
     let (plan, mut paces) = (plan(), Paces::default());
     let deployment = DeploymentId { job: JobId("j".into()), region: 0, incarnation: Incarnation(1) };
@@ -83,7 +84,7 @@ fn steady(does: impl Fn(u64, u32) -> Second) -> Option<Finding> {
     watch(5, |_, operator, index| does(operator, index)).pop().flatten()
 }
 
-/// `score` takes most of the time of the second task, for which the first one waits inside `parse`.
+/// `score` takes most of the second task's time, and the first task is backpressured inside `parse`.
 const SLOW: [Second; 5] = [[50, 100, 900, 0], [50, 0, 0, 950], [50, 1000, 0, 0], [50, 0, 0, 900], [50, 0, 0, 50]];
 const CALM: [Second; 5] = [[50, 100, 0, 0], [50, 0, 0, 50], [50, 200, 0, 0], [50, 0, 0, 100], [50, 0, 0, 50]];
 
@@ -99,7 +100,7 @@ fn bottleneck_is_the_slow_operator_of_the_busy_task_and_not_the_blocked_one() {
 }
 
 #[test]
-fn bottleneck_is_named_within_seconds_and_a_single_busy_second_is_none() {
+fn bottleneck_is_found_within_seconds_but_not_after_one_busy_second() {
     let is_named = |slow: std::ops::Range<u64>| {
         let found =
             watch(40, |second, operator, _| if slow.contains(&second) { SLOW } else { CALM }[operator as usize]);
@@ -124,13 +125,13 @@ fn skew_names_its_subtask_and_is_a_warning_only_when_that_limits_the_job() {
 }
 
 #[test]
-fn task_that_is_blocked_without_a_busy_one_below_blames_the_exchange() {
+fn blocked_task_without_busy_downstream_blames_the_exchange() {
     let found = steady(|operator, _| if operator < 2 { SLOW } else { CALM }[operator as usize]).expect("it is blocked");
     assert!(found.text.starts_with("The exchange behind `parse` is the bottleneck"), "{}", found.text);
 }
 
 #[test]
-fn failures_have_their_place_their_causes_and_what_came_of_them() {
+fn failures_have_location_causes_and_outcome() {
     let row = "on worker `w1`: in Source(a: b): cannot read `x: y`: line 2: expected a number, found {\"n\": \"x\"}";
     let events = [
         ("FAILURE", "worker `w2` is lost: no heartbeat for 10000 ms; restarts in 1000 ms".to_string()),
@@ -150,7 +151,7 @@ fn failures_have_their_place_their_causes_and_what_came_of_them() {
 }
 
 #[test]
-fn site_that_is_away_is_said_to_fill_its_disk_six_hours_before() {
+fn offline_site_gets_disk_finding_six_hours_before_it_is_full() {
     const HOUR: u64 = 3_600_000;
     let backlog = Backlog { limit_bytes: 10_000, bytes_per_hour: 1_000, rows_per_hour: 10, ..Backlog::default() };
     let jobs = [SiteJob { state: "RUNNING".into(), backlog: Some(backlog), ..SiteJob::default() }];

@@ -1,4 +1,4 @@
-//! The steps of a job's checkpoints and changes, with their times.
+//! Traces of a job's checkpoints and changes: their steps with start and end times.
 
 use ef_proto::counters::{Counter, Counts};
 use ef_proto::ids::{Epoch, JobId, OperatorId, SubtaskId};
@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 const CHECKPOINTS_MAX: usize = 30;
 const CHANGES_MAX: usize = 10;
 
-/// The parts of a checkpoint in a task, in their order.
+/// The phases of a checkpoint within a task, in order.
 const PARTS: [(Counter, &str); 4] = [
     (Counter::StartDelay, "barrier"),
     (Counter::Alignment, "align"),
@@ -18,15 +18,17 @@ const PARTS: [(Counter, &str); 4] = [
     (Counter::Upload, "upload"),
 ];
 
-/// A step of the coordinator. It begins where the one before has ended.
+/// A traced step of the coordinator. Each starts when the previous one ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
-    /// A checkpoint: until all tasks have acknowledged, the manifest is stored, the log has it, and sinks have published.
+    /// The steps of a checkpoint. They end when all tasks have acknowledged, the manifest is stored, the log has
+    /// recorded it, and the sinks have committed.
     Tasks,
     Manifest,
     Record,
     Commit,
-    /// A change: until the text is planned, the log has it, a checkpoint for it is complete, it is placed, and all tasks run.
+    /// The steps of a job change. They end when the SQL is planned, the log has recorded the change, its checkpoint is
+    /// complete, the tasks are placed, and all tasks are running.
     Plan,
     Decide,
     Checkpoint,
@@ -57,16 +59,16 @@ pub struct Steps {
     epoch: u64,
     request: String,
     start_ms: u64,
-    /// 0: it is under way.
+    /// 0 while the trace is in progress.
     end_ms: u64,
     error: String,
     ended: Vec<(Step, u64)>,
-    /// The slowest subtask of each task, with the milliseconds of its [`PARTS`].
+    /// The slowest subtask of each task, with the duration in ms of each of its [`PARTS`].
     tasks: Vec<(SubtaskId, [u32; 4])>,
 }
 
 impl Steps {
-    /// A change whose planning has ended.
+    /// Starts the trace of a job change that has just been planned.
     pub fn change(kind: &'static str, request: String, start_ms: u64, planned_ms: u64) -> Steps {
         Steps { kind, request, start_ms, ended: vec![(Step::Plan, planned_ms)], ..Steps::default() }
     }
@@ -142,7 +144,7 @@ impl Traces {
         self.checkpoint(epoch.0).into_iter().for_each(|steps| (steps.end_ms, steps.error) = (now_ms, error.into()));
     }
 
-    /// Takes the parts of the newest checkpoint from the counters of a task's first operator.
+    /// Reads the phase durations of the latest checkpoint from the counters of a task's head operator.
     pub fn hear(&mut self, subtask: SubtaskId, counts: &Counts) {
         let epoch = counts[Counter::Epoch];
         let Some(steps) = (epoch > 0).then(|| self.checkpoint(epoch)).flatten() else { return };
@@ -155,7 +157,7 @@ impl Traces {
         }
     }
 
-    /// The log has recorded a change.
+    /// Adds the trace of a change that the log has just recorded.
     pub fn change(&mut self, mut steps: Steps, now_ms: u64) {
         self.change_ended("", now_ms);
         steps.pass(Step::Decide, now_ms);
@@ -165,7 +167,8 @@ impl Traces {
 
     pub fn change_passed(&mut self, step: Step, now_ms: u64) {
         let Some(steps) = self.changes.back_mut().filter(|steps| steps.end_ms == 0) else { return };
-        // The tasks of the text before still run, and may start again after a failure.
+        // Accept a step only right after its predecessor: the previous revision's tasks are still running and may
+        // restart after a failure.
         let before = match step {
             Step::Place if steps.kind == "submit" => Step::Decide,
             Step::Place => Step::Checkpoint,
@@ -178,14 +181,15 @@ impl Traces {
         }
     }
 
-    /// The change that is under way comes no further. `error` may be empty.
+    /// Ends the trace of the change in progress, if there is one. `error` may be empty.
     pub fn change_ended(&mut self, error: &str, now_ms: u64) {
         if let Some(steps) = self.changes.back_mut().filter(|steps| steps.end_ms == 0) {
             (steps.end_ms, steps.error) = (now_ms, error.into());
         }
     }
 
-    /// The changes, then the checkpoints, each the oldest first. `wanted` gets the time of the end, or 0.
+    /// Returns the traces of changes, then of checkpoints, each oldest first. `wanted` filters by end time, which is 0
+    /// for a trace in progress.
     pub fn show(&self, job: &JobId, job_name: &str, plan: &Plan, wanted: impl Fn(u64) -> bool) -> Vec<Trace> {
         let all = self.changes.iter().chain(&self.checkpoints).filter(|steps| wanted(steps.end_ms));
         all.map(|steps| steps.show(job, job_name, plan)).collect()

@@ -1,6 +1,6 @@
-//! Numbers and names as they stand in the sentences of findings.
+//! Formats numbers and names for the messages of findings.
 
-/// `42 s`, `7 min`, `5 h`, `3 days`.
+/// Formats a duration: `42 s`, `7 min`, `5 h`, `3 days`.
 pub fn span(ms: u64) -> String {
     match ms / 1000 {
         seconds @ 0..120 => format!("{seconds} s"),
@@ -18,17 +18,17 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
-/// `share`: from 0 to 1.
+/// Formats a share from 0 to 1 as a percentage.
 pub fn percent(share: f64) -> String {
     format!("{:.0} %", share.clamp(0.0, 1.0) * 100.0)
 }
 
-/// `1 row`, `2 rows`.
+/// Formats a count with its noun: `1 row`, `2 rows`.
 pub fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// A name as one word of a shell command, whatever it contains.
+/// Quotes a name, if necessary, so that a shell treats it as one word.
 pub fn quoted(name: &str) -> String {
     match name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte)) {
         true => name.into(),

@@ -1,9 +1,9 @@
-//! A job that a process runs by itself (`efctl run`): the same rules as in a cluster, over a log that lives as long as the
-//! process. What must outlive it is in the state directory, whose manifests are the job's record.
+//! Runs a single job in one process (`efctl run`), with the same leader logic as a cluster but an in-memory log.
+//! Everything durable is in the state directory, where the checkpoint manifests are the job's record.
 //!
-//! Two decisions leave an object there before they count. A deployment claims its incarnation, by which a process that
-//! ran the job before learns that it has been replaced. The end of a job is noted, so that its next start has nothing to
-//! do.
+//! Two decisions write an object there before they take effect. A deployment claims its incarnation, so that a process
+//! that ran the job earlier learns that it has been replaced. The end of the job is recorded, so that the next start
+//! has nothing to do.
 
 use super::core::{Config, Progress};
 use super::decisions::{Decisions, Entry, Recorded};
@@ -21,34 +21,34 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// There is one leader in the life of the process.
+/// The term is constant, because the process has only one leader in its lifetime.
 const TERM: u64 = 1;
 
-/// Decisions on their way. The leader keeps what finds no room.
+/// Capacity of the queue of proposed decisions. The leader buffers those that do not fit.
 const QUEUE: usize = 64;
 
-/// How long to wait before a store that does not answer is asked again.
+/// Delay before retrying a store that does not respond.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// How long the note that a job has finished may take. Without it the next start publishes the last checkpoint again,
-/// which changes nothing.
+/// Timeout for writing the marker that a job has finished. Without the marker, the next start commits the last
+/// checkpoint again, which is harmless.
 const NOTE: Duration = Duration::from_secs(5);
 
-/// A job, and what its state directory says of it.
+/// A job to run in this process, with what was found in its state directory.
 pub struct Job {
     pub submitted: Submitted,
     pub manifests: Arc<Manifests>,
-    /// Claimed by this process, for the first deployment.
+    /// The incarnation that this process has claimed for the first deployment.
     pub incarnation: Incarnation,
-    /// What it starts from. None: it starts empty.
+    /// The checkpoint to restore from. None starts with empty state.
     pub start: Option<Manifest>,
-    /// Completed checkpoints that are there, ascending.
+    /// The completed checkpoints in the state directory, in ascending order.
     pub completed: Vec<Epoch>,
-    /// The highest epoch ever given out, failed ones included.
+    /// The highest epoch ever assigned, including failed checkpoints.
     pub last_epoch: Epoch,
 }
 
-/// The leader of this one job, the way to it, and how the job stands.
+/// Creates the leader for a single job. Returns it with its handle and a receiver of the job's progress.
 pub fn lead(job: Job, config: Config, clock: Clock, nonce: u64) -> (Leader, Handle, watch::Receiver<Progress>) {
     let Job { submitted, manifests, incarnation, start, completed, last_epoch } = job;
     let id = submitted.job.clone();
@@ -58,7 +58,7 @@ pub fn lead(job: Job, config: Config, clock: Clock, nonce: u64) -> (Leader, Hand
     let known = meta.jobs.get_mut(&id).expect("just submitted");
     known.incarnation = Incarnation(incarnation.0 - 1);
     known.reserved = last_epoch;
-    // Those behind the start belong to a history that this start gives up.
+    // Checkpoints after the restored one belong to a history that this start abandons.
     let before = completed.into_iter().filter(|completed| epoch.is_some_and(|epoch| *completed < epoch));
     known.checkpoints = before.chain(epoch).map(restored).collect();
     let (proposals, proposed) = mpsc::channel(QUEUE);
@@ -66,7 +66,7 @@ pub fn lead(job: Job, config: Config, clock: Clock, nonce: u64) -> (Leader, Hand
     let state = Box::new(meta);
     let record = Record { manifests: manifests.clone(), nonce, incarnation, newest: epoch };
     tokio::spawn(async move {
-        // The leader has gone if nobody listens, and with it the process.
+        // A send error means that the leader has stopped and the process is exiting.
         let _ = record.run(state, proposed, outputs).await;
     });
     let options = Options { config, seed: nonce, clock, nonce };
@@ -98,7 +98,7 @@ impl Decisions for Alone {
         self.proposals.try_send(entry).map_err(|refused| refused.into_inner())
     }
 
-    /// Nothing is kept.
+    /// Does nothing: this log stores no entries.
     fn compact(&self, _index: u64, _state: &Meta) {}
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Recorded, Error>>> {
@@ -106,11 +106,11 @@ impl Decisions for Alone {
     }
 }
 
-/// The task that records decisions, one after the other.
+/// The task that records decisions in order.
 struct Record {
     manifests: Arc<Manifests>,
     nonce: u64,
-    /// The last one that is claimed.
+    /// The last incarnation that was claimed.
     incarnation: Incarnation,
     newest: Option<Epoch>,
 }
@@ -133,7 +133,7 @@ impl Record {
         Ok(())
     }
 
-    /// The command may become another one.
+    /// Writes what a command needs to the state directory. May replace the command with a job failure.
     async fn record(&mut self, command: &mut Command) {
         match command {
             Command::Deploy { job, at_ms, regions, .. } => {
@@ -165,8 +165,8 @@ impl Record {
         let Some(epoch) = self.newest else { return };
         match tokio::time::timeout(NOTE, self.manifests.finish(epoch)).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "the end of the job could not be noted"),
-            Err(_) => tracing::warn!("the end of the job could not be noted: the store takes too long"),
+            Ok(Err(error)) => tracing::warn!(%error, "the end of the job could not be recorded"),
+            Err(_) => tracing::warn!("the end of the job could not be recorded: the store timed out"),
         }
     }
 }

@@ -1,5 +1,4 @@
-//! Flink's routes about checkpoints and savepoints. The id of a savepoint's trigger is that of the savepoint, with zeros
-//! before it.
+//! Flink's routes for checkpoints and savepoints. A savepoint's trigger id is the savepoint's id padded with leading zeros.
 
 use super::jobs::describe;
 use super::{Answer, Errors, Named, long_id, vertices};
@@ -83,7 +82,7 @@ pub async fn details(job: Named) -> Answer {
         let end_ms = spans.clone().filter(|span| span.operator == vertex.task.id).map(|span| span.end_ms).max();
         let duration_ms =
             end_ms.map_or(checkpoint.duration_ms, |end_ms| end_ms.saturating_sub(checkpoint.triggered_at_ms));
-        // The sizes of operators are known of the newest checkpoint only.
+        // Per-operator state sizes are known only for the latest checkpoint.
         let bytes = vertex.operators.iter().map(|op| op.state_bytes).sum();
         let of_task =
             Checkpoint { duration_ms, bytes, new_bytes: checkpoint.new_bytes.min(bytes), ..checkpoint.clone() };

@@ -1,4 +1,4 @@
-//! Flink's routes about the cluster and its TaskManagers.
+//! Flink's routes for the cluster and its TaskManagers.
 
 use super::{Answer, Errors, Wanted, metric};
 use crate::api::ask::ask;
@@ -12,7 +12,7 @@ use ef_proto::error::Error;
 use ef_proto::wire::generated::control::{Worker, WorkerRequest};
 use serde_json::{Value, json};
 
-/// The version of Flink whose routes these are. Tools choose their requests by it.
+/// The Flink version that these routes emulate. Tools use it to choose their requests.
 const FLINK: &str = "2.3.0";
 const REVISION: &str = concat!("EdgeFlow ", env!("CARGO_PKG_VERSION"));
 
@@ -42,11 +42,10 @@ pub async fn settings(By(handle): By) -> Answer {
 }
 
 pub async fn jars() -> Errors {
-    Error::invalid("EdgeFlow runs SQL and no jars; submit the text with `efctl submit FILE` or POST /api/v1/jobs")
-        .into()
+    Error::invalid("EdgeFlow runs SQL and no jars; submit the SQL with `efctl submit FILE` or POST /api/v1/jobs").into()
 }
 
-/// A worker has no JVM: its memory stands where the heap would.
+/// Describes a worker as a TaskManager. There is no JVM, so the worker's memory is reported as the heap.
 fn task_manager(worker: &Worker) -> Value {
     let port = worker.data_address.rsplit(':').next().and_then(|port| port.parse::<u16>().ok());
     let resources = json!({

@@ -1,4 +1,4 @@
-//! Flink's routes about jobs.
+//! Flink's routes for jobs.
 
 use super::{Answer, Errors, Named, Vertex, Wanted, job_id, job_rows, long_id, metric, vertices};
 use crate::api::ask::ask;
@@ -29,7 +29,7 @@ const STATES: [&str; 10] = [
     "INITIALIZING",
 ];
 
-/// Flink's states of the job and of its subtasks.
+/// Maps the job's state to Flink's job state and subtask state.
 pub(super) fn states(job: &JobRow) -> (&'static str, &'static str) {
     match job.state.as_str() {
         "PENDING" => ("CREATED", "CREATED"),
@@ -44,7 +44,7 @@ pub(super) fn states(job: &JobRow) -> (&'static str, &'static str) {
     }
 }
 
-/// Adds start, end and duration, as nearly everything of Flink's has them.
+/// Adds the start time, end time and duration, which most Flink responses have.
 pub(super) fn timed(job: &JobRow, mut shown: Value) -> Value {
     let end_ms = matches!(job.state.as_str(), "FINISHED" | "CANCELLED" | "FAILED").then_some(job.since_ms);
     shown["start-time"] = job.submitted_at_ms.into();
@@ -53,7 +53,7 @@ pub(super) fn timed(job: &JobRow, mut shown: Value) -> Value {
     shown
 }
 
-/// Subtasks by state: all are in the same one.
+/// Counts subtasks by state. All subtasks of a job are reported in the same state.
 fn by_state(job: &JobRow, subtasks: u32, name: fn(&str) -> String) -> Value {
     Value::Object(
         STATES.iter().map(|state| (name(state), if *state == states(job).1 { subtasks } else { 0 }.into())).collect(),
@@ -80,7 +80,7 @@ pub async fn overview(By(handle): By) -> Answer {
     Ok(Json(json!({ "jobs": job_rows(&handle).await?.iter().map(summary).collect::<Vec<_>>() })))
 }
 
-/// Each job is an application of its own.
+/// Presents a job as a Flink application with this one job.
 fn as_application(job: &JobRow, jobs: Value) -> Value {
     let status = match states(job).0 {
         ended @ ("FINISHED" | "CANCELED" | "FAILED") => ended,
@@ -128,7 +128,7 @@ pub async fn details(job: Named) -> Answer {
     Ok(Json(timed(row, shown)))
 }
 
-/// What has passed a task, from the counters of its first and its last operator. Bytes are counted only at tables.
+/// A task's I/O metrics, from the counters of its first and last operator. Bytes are counted only at sources and sinks.
 pub(super) fn io(first: &Counts, last: &Counts) -> Value {
     json!({
         "read-bytes": first[Counter::Bytes], "read-bytes-complete": true,
@@ -150,7 +150,7 @@ fn show_plan(job: &JobRow, graph: &JobGraph) -> Value {
         };
         let inputs: Vec<Value> =
             graph.edges.iter().filter(|edge| edge.to == vertex.first.id).enumerate().filter_map(input).collect();
-        // Flink's dashboard takes a description for HTML.
+        // Flink's dashboard renders the description as HTML.
         let lines: Vec<String> = vertex.operators.iter().map(|op| escaped(&op.name) + "<br/>").collect();
         let mut node = json!({
             "id": vertex.id, "parallelism": vertex.task.parallelism, "operator": "", "operator_strategy": "",

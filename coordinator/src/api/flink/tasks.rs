@@ -1,4 +1,4 @@
-//! Flink's routes about one vertex and its subtasks.
+//! Flink's routes for one vertex and its subtasks.
 
 use super::jobs::{io, states, timed};
 use super::{Answer, Named, Wanted, metric, vertices};
@@ -17,7 +17,7 @@ struct Task {
     id: String,
     name: String,
     max_parallelism: u32,
-    /// Each subtask of the first and of the last operator.
+    /// For each subtask, the metrics of the task's first and last operator.
     subtasks: Vec<(SubtaskRow, SubtaskRow)>,
 }
 
@@ -60,7 +60,7 @@ pub async fn times(job: Named) -> Answer {
     Ok(Json(json!({ "id": task.id, "name": task.name, "now": now_ms(), "subtasks": subtasks })))
 }
 
-/// Flink's limits for the share of time in which a task is blocked.
+/// The backpressure level for the blocked time per second, with Flink's thresholds.
 fn level(blocked_ms: u32) -> &'static str {
     match blocked_ms {
         0..=100 => "ok",

@@ -1,4 +1,4 @@
-//! Every method, called by everybody who could: over real TLS connections, against a leader that knows three tokens.
+//! Calls every method as every kind of caller, over real TLS connections, against a leader that knows three tokens.
 
 use super::super::{Listeners, Rim, bind, serve};
 use super::*;
@@ -22,7 +22,7 @@ fn now_ms() -> u64 {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_millis() as u64
 }
 
-/// Knows tokens by their ids; everything else that reaches it is wrong in another way than by permission.
+/// A fake leader that authenticates tokens by id. It fails all other requests with an error other than a permission error.
 fn leader(tokens: Vec<(String, Secret, Level)>) -> Handle {
     let (sender, mut mailbox) = mpsc::channel(16);
     tokio::spawn(async move {
@@ -43,7 +43,7 @@ fn leader(tokens: Vec<(String, Secret, Level)>) -> Handle {
                 Request::Recognise { .. } => Ok(Response::Done),
                 _ => Err(Error::invalid("let through")),
             };
-            // The caller may have gone.
+            // The caller may have disconnected.
             let _ = reply.send(answer);
         }
     });
@@ -59,7 +59,7 @@ fn certificate(authority: &Authority, role: Role, from_ms: u64) -> Credentials {
     Credentials { certificate, key: key.pem(), roots, issued_at_ms: from_ms, expires_at_ms, by_host: false }
 }
 
-/// `x`: let through, `.`: denied, `-`: no connection.
+/// Calls a method. Returns `x` if allowed, `.` if denied and `-` if the connection failed.
 async fn attempt(at: SocketAddr, way: &Way, token: Option<&str>, method: &'static str) -> char {
     let endpoint = Endpoint::from_shared(format!("http://{at}")).expect("a URL");
     let Ok(channel) = way.connect(&endpoint).await else { return '-' };
@@ -76,16 +76,16 @@ async fn attempt(at: SocketAddr, way: &Way, token: Option<&str>, method: &'stati
     let called = grpc.unary(request, PathAndQuery::from_static(method), codec);
     match tokio::time::timeout(Duration::from_secs(10), called).await {
         Ok(Err(status)) if status.code() == tonic::Code::PermissionDenied => '.',
-        // With TLS 1.3 a refused certificate shows when the connection is first used.
+        // With TLS 1.3 a rejected certificate is only noticed when the connection is first used.
         Ok(Err(status)) if std::error::Error::source(&status).is_some() => '-',
         _ => 'x',
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_caller_reaches_what_its_role_may_and_nothing_else() {
+async fn each_caller_reaches_only_the_methods_of_its_role() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    // The authority is older than the certificate that has expired.
+    // Backdate the authority, so that it is older than the expired certificate.
     let earlier = Arc::new(|| now_ms() - 4 * WEEK_MS);
     drop(Security::own(directory.path(), Vec::new(), Lives::default(), earlier).expect("made"));
     let security = Security::own(directory.path(), Vec::new(), Lives::default(), Arc::new(now_ms)).expect("made");
@@ -123,7 +123,7 @@ async fn each_caller_reaches_what_its_role_may_and_nothing_else() {
     ];
     for method in METHODS {
         let name = method.rsplit('/').next().expect("a name");
-        // In the order of the callers.
+        // One character per caller, in the order of the callers.
         let expected = match name {
             "Enrol" => "xxxx.xx---",
             "WhoAmI" => ".xxx.xx---",
@@ -136,7 +136,7 @@ async fn each_caller_reaches_what_its_role_may_and_nothing_else() {
             | "DeleteSite" => "...x...---",
             "Link" | "Plan" if method.contains("Sites") => "......x---",
             "Link" => ".....xx---",
-            // No coordinator serves it, and says so to everybody.
+            // The coordinator does not serve this method, and reports that to every caller.
             "Channel" => "xxxxxxx---",
             _ => ".xxx...---",
         };

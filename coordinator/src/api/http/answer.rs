@@ -1,4 +1,4 @@
-//! What each route is made of: the caller's way to the leader, a time limit, and errors as JSON.
+//! Building blocks of the HTTP routes: the caller's leader handle, timeouts, and errors as JSON.
 
 use crate::api::guard;
 use crate::leader::Handle;
@@ -14,13 +14,13 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// For a request that needs no work.
+/// Timeout for a request that is cheap to answer.
 pub const PATIENCE: Duration = Duration::from_secs(10);
 
-/// For a request that plans a text.
+/// Timeout for a request that plans SQL.
 pub const PLANNING: Duration = Duration::from_secs(60);
 
-/// The leader, as the caller of the request may use it.
+/// Request extractor: a leader handle with the caller's permissions.
 pub struct By(pub Handle);
 
 impl FromRequestParts<Handle> for By {
@@ -31,7 +31,7 @@ impl FromRequestParts<Handle> for By {
     }
 }
 
-/// An error as a page.
+/// An error as an HTTP response.
 #[derive(Debug)]
 pub struct Refusal(pub Error);
 
@@ -62,8 +62,8 @@ impl IntoResponse for Refusal {
     }
 }
 
-/// The line, the column and the underlined characters of an error in SQL. The planner's errors cross processes as text:
-/// `line 3, column 14: message`, the line of the SQL, and carets.
+/// Extracts the line, column and underline width from an SQL error. Planner errors are passed between processes as
+/// strings: `line 3, column 14: message`, then the SQL line, then carets.
 fn place(message: &str) -> Option<(u64, u64, usize)> {
     let (line, rest) = message.strip_prefix("line ")?.split_once(", column ")?;
     let carets = rest.lines().map(str::trim).rfind(|line| !line.is_empty() && line.bytes().all(|byte| byte == b'^'));
@@ -77,7 +77,7 @@ pub async fn within<T>(limit: Duration, answer: impl Future<Output = Result<T, E
     timeout(limit, answer).await.unwrap_or_else(|_| Err(late()))
 }
 
-/// The JSON of what comes within [`PATIENCE`].
+/// Awaits a result for at most [`PATIENCE`] and returns it as JSON.
 pub async fn answer<T>(answer: impl Future<Output = Result<T, Error>>) -> Answer<T> {
     Ok(Json(within(PATIENCE, answer).await?))
 }

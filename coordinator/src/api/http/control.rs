@@ -1,5 +1,4 @@
-//! The routes that are calls of the gRPC services, with the same messages as JSON. A field that a request leaves out has its
-//! default.
+//! HTTP routes that mirror the gRPC methods, with the same messages as JSON. Fields omitted from a request get their defaults.
 
 use super::answer::{Answer, By, PLANNING, answer, within};
 use crate::api::ask::ask;
@@ -14,7 +13,7 @@ use ef_proto::wire::generated::control::*;
 use serde::Deserialize;
 use std::sync::Arc;
 
-/// The changes of a model that are shown.
+/// Maximum number of entries returned from a model's history.
 const MODEL_CHANGES: u32 = 100;
 
 pub async fn who_am_i(By(handle): By, Extension(context): Extension<Arc<Context>>) -> Answer<Caller> {
@@ -96,7 +95,7 @@ pub async fn checkpoint(By(handle): By, Path(job): Path<String>) -> Answer<Trigg
     answer(async { ask!(handle, request, Response::TriggerCheckpoint(triggered) => triggered) }).await
 }
 
-/// `?job=` narrows the list.
+/// The `?job=` query, which restricts a list to one job.
 #[derive(Debug, Deserialize)]
 pub struct OfJob {
     #[serde(default)]

@@ -1,4 +1,4 @@
-//! The connections of the HTTP listener.
+//! Accepts the connections of the HTTP listener.
 
 use axum::extract::connect_info::Connected;
 use axum::serve::IncomingStream;
@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio_stream::StreamExt;
 
-/// The listener, with or without TLS.
+/// The HTTP listener, with or without TLS.
 pub struct Door {
     pub accepted: Accepted,
     pub address: SocketAddr,
@@ -24,9 +24,9 @@ impl axum::serve::Listener for Door {
                     let peer = stream.peer();
                     return (stream, peer);
                 }
-                // No more files may be open, for example: it may pass.
+                // The error may be transient, such as too many open files.
                 Some(Err(error)) => {
-                    tracing::warn!(%error, "an HTTP connection was not taken");
+                    tracing::warn!(%error, "cannot accept an HTTP connection");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
                 None => std::future::pending().await,
@@ -39,7 +39,7 @@ impl axum::serve::Listener for Door {
     }
 }
 
-/// The other end of a request's connection.
+/// The remote peer of a request's connection.
 #[derive(Clone)]
 pub struct Origin(pub(super) Peer);
 

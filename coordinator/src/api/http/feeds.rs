@@ -1,5 +1,5 @@
-//! The newest answer of each topic that somebody watches. All viewers with the same rights share it, so the leader's work
-//! does not grow with their number.
+//! Caches the latest response of each watched topic. All viewers with the same permissions share it, so the leader's
+//! load does not grow with the number of viewers.
 
 use super::patch::patch;
 use crate::access::Caller;
@@ -14,16 +14,17 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tower::ServiceExt;
 
-/// A topic is read every second, or less often if it would take more than this share of a core, but at least so often.
+/// The share of a core that refreshing one topic may use. A topic is refreshed every second, or less often to stay
+/// within this share, but at least every `PAUSE_MAX`.
 const SHARE: f64 = 0.008;
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// Streams wake at the same time each second, give or take this.
+/// Streams wake at the same point in each second, within this tolerance.
 const JITTER: Duration = Duration::from_millis(400);
 
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// A topic, and the role and the patterns of jobs of those who watch it.
+/// Cache key: the topic, and the role and job patterns of its viewers.
 type Key = (String, Option<&'static str>, Vec<String>);
 
 #[derive(Default)]
@@ -44,13 +45,13 @@ impl Feeds {
 
 #[derive(Default)]
 pub struct Feed {
-    /// It counts the answers that differed from the one before. 0: there is none yet.
+    /// Incremented whenever the response changes. 0 means that there is no response yet.
     version: u64,
-    /// The answer, or an error as the route gives it.
+    /// The route's response body, which may be an error.
     body: Bytes,
-    /// None: the body is an error.
+    /// The parsed body. None if the body is an error.
     value: Option<Value>,
-    /// The patch from the version before, if that is shorter.
+    /// The patch against the previous version, if it is shorter than the body.
     patch: Option<String>,
     cost: Duration,
     due: Option<Instant>,
@@ -60,7 +61,7 @@ pub struct Feed {
 pub struct Expired;
 
 impl Feed {
-    /// Reads the topic, if that is due.
+    /// Fetches the topic's response again if a refresh is due.
     pub async fn refresh(&mut self, routes: &Router, request: impl FnOnce() -> Request<Body>) -> Result<(), Expired> {
         let start = Instant::now();
         if self.due.is_some_and(|due| start + JITTER < due) {
@@ -75,7 +76,7 @@ impl Feed {
         if body != self.body || self.version == 0 {
             self.take(status, body);
         }
-        // One slow answer of a machine that is busy with other things does not slow the topic down.
+        // Limit how fast the cost estimate rises, so that one slow response on a busy machine does not slow the topic down.
         self.cost = start.elapsed().min(self.cost * 2 + Duration::from_millis(4));
         self.due = Some(start + self.cost.div_f64(SHARE).clamp(Duration::from_secs(1), PAUSE_MAX));
         Ok(())
@@ -95,7 +96,7 @@ impl Feed {
         (self.version, self.value) = (self.version + 1, value);
     }
 
-    /// What a viewer that has version `known` lacks: the name of the field, and its JSON.
+    /// Returns the update for a viewer at version `known`: the event's field name and its JSON. None if the viewer is up to date.
     pub fn news(&self, known: &mut u64) -> Option<(&'static str, &[u8])> {
         match (self.version - std::mem::replace(known, self.version), &self.patch) {
             (0, _) => None,

@@ -1,4 +1,4 @@
-//! `/metrics`: gathers what `metrics` writes.
+//! The `/metrics` route: collects the data that the `metrics` module renders.
 
 use super::answer::{By, PATIENCE, Refusal, within};
 use crate::api::ask::ask;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 #[derive(Debug, Deserialize)]
 pub struct Names {
-    /// `edgeflow`, `flink`, or both with a comma.
+    /// The naming scheme: `edgeflow`, `flink`, or both separated by a comma.
     names: Option<String>,
 }
 
@@ -49,7 +49,7 @@ async fn gather(handle: &Handle, context: &Context, with_subtasks: bool) -> Resu
     for job in listed.into_iter().filter(|job| !JobId(job.id.clone()).is_preview()) {
         jobs.push(match job.ended_at_ms {
             0 => match running(handle, &job, with_subtasks).await {
-                // The job was forgotten, or got another plan, since it was listed.
+                // The job was removed or replanned since it was listed.
                 Err(error) if error.code == Code::NotFound => JobFigures { job, ..JobFigures::default() },
                 found => found?,
             },

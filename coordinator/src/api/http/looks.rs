@@ -1,4 +1,4 @@
-//! The routes that exist for people to look at: overview, graph, rows, failures, traces and charts.
+//! Read-only routes for the web UI: overview, graph, rows, failures, traces and charts.
 
 use super::answer::{Answer, By, answer};
 use crate::api::insight::{self, Context, look};
@@ -52,7 +52,7 @@ pub async fn job_charts(
     Extension(context): Extension<Arc<Context>>,
     Path(job): Path<String>,
 ) -> Answer<Charts> {
-    // The leader knows the job's id, and whether the caller may see it.
+    // Ask the leader to resolve the job's id and to check that the caller may see it.
     let id = answer(insight::graph(&handle, job)).await?.0.job;
     Ok(Json(lock(&context.rim.history).charts(&format!("{}{id}", history::JOB))))
 }
@@ -69,7 +69,7 @@ pub async fn site_charts(
     sums(&handle, &context, &format!("{}{site}", history::SITE))
 }
 
-/// Sums over all jobs are not for a caller who may see only some.
+/// Returns charts of totals over all jobs. They are empty for a caller who may see only some jobs.
 fn sums(handle: &Handle, context: &Context, key: &str) -> Json<Charts> {
     Json(if handle.caller().jobs.is_empty() { lock(&context.rim.history).charts(key) } else { Charts::default() })
 }

@@ -1,5 +1,5 @@
-//! The files of the web page. They are built from `ui/src` and committed, so that cargo needs no node. They hold no data, and so
-//! need no login.
+//! The static files of the web UI. They are built from `ui/src` and committed, so that cargo does not need Node.js.
+//! They contain no data and so need no login.
 
 use super::Route;
 use crate::access::Needs;
@@ -11,14 +11,15 @@ use flate2::write::GzEncoder;
 use std::io::Write;
 use std::sync::OnceLock;
 
-/// The page runs only its own scripts, speaks only to this host, and stands in no frame. The editor makes style elements.
+/// The Content Security Policy: the UI runs only its own scripts, connects only to this host, and cannot be framed.
+/// Inline styles are allowed because the editor creates style elements.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 struct File {
     kind: &'static str,
     bytes: &'static [u8],
-    /// The entity tag and the compressed bytes, from the first request on.
+    /// The ETag and the gzipped bytes, computed on the first request.
     sent: OnceLock<(String, Vec<u8>)>,
 }
 
@@ -58,13 +59,14 @@ impl File {
     fn page(&'static self, asked: &HeaderMap) -> Page {
         let (tag, compressed) = self.sent.get_or_init(|| {
             let mut gzip = GzEncoder::new(Vec::new(), Compression::default());
-            let compressed = gzip.write_all(self.bytes).and_then(|()| gzip.finish()).expect("a vector takes all bytes");
+            let compressed =
+                gzip.write_all(self.bytes).and_then(|()| gzip.finish()).expect("writing to a Vec cannot fail");
             (format!("W/\"{:08x}-{:x}\"", crc32fast::hash(self.bytes), self.bytes.len()), compressed)
         });
         let has = |name: HeaderName, word: &str| {
             asked.get(name).and_then(|value| value.to_str().ok()).is_some_and(|value| value.contains(word))
         };
-        // The browser asks each time whether its copy is still right: so it shows a new version at once.
+        // `no-cache` makes the browser revalidate its copy each time, so a new version shows immediately.
         let headers = [
             (header::CONTENT_TYPE, self.kind),
             (header::ETAG, tag),

@@ -1,11 +1,11 @@
-//! The difference between two JSON values, as the stream sends it. Pure.
+//! Computes the difference between two JSON values, in the format that the event stream sends. No I/O.
 //!
-//! `[value]` replaces, `[]` removes, and an object has the patches of the fields or array elements that have changed. JSON Merge
-//! Patch cannot say this: it has no null and no arrays.
+//! `[value]` replaces, `[]` removes, and an object holds the patches of the changed fields or array elements. JSON
+//! Merge Patch cannot express this: it can neither set null nor patch arrays.
 
 use serde_json::{Map, Value};
 
-/// None: they are equal.
+/// Returns the patch from `old` to `new`, or None if they are equal.
 pub fn patch(old: &Value, new: &Value) -> Option<Value> {
     let replace = |value: &Value| Value::Array(vec![value.clone()]);
     let changes: Map<String, Value> = match (old, new) {
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// What the page does with a patch. None: the value is removed.
+    /// Applies a patch as the web UI does. None means that the value is removed.
     fn apply(old: Option<&Value>, patch: &Value) -> Option<Value> {
         let Value::Object(changes) = patch else { return patch.get(0).cloned() };
         let mut new = old.expect("only a value that is there has parts").clone();
@@ -63,7 +63,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn patch_makes_the_new_value_of_the_old(old in value(), new in value()) {
+        fn applying_patch_to_old_value_gives_new_value(old in value(), new in value()) {
             let patched = patch(&old, &new).map_or(Some(old.clone()), |patch| apply(Some(&old), &patch));
             prop_assert_eq!(patched, Some(new.clone()));
             prop_assert_eq!(patch(&new, &new), None);

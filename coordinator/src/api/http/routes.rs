@@ -1,11 +1,10 @@
-//! The table of the routes below `/api/v1`. `ui/tools/routes.ts` describes them for the OpenAPI file, and a test compares the
-//! two.
+//! The routes under `/api/v1`. `ui/tools/routes.ts` describes them for the OpenAPI file, and a test compares the two.
 
 use super::{OPERATOR, Route, VIEWER, control, looks, page, stream};
 use crate::access::Needs;
 use axum::routing::{get, post};
 
-/// Routes that answer the same to all callers with the same rights. Each is a topic of the stream.
+/// Routes whose response is the same for all callers with the same permissions. Each can be a topic of the event stream.
 pub fn shared() -> Vec<Route> {
     vec![
         ("/overview", VIEWER, get(looks::overview)),
@@ -20,7 +19,7 @@ pub fn shared() -> Vec<Route> {
         ("/jobs/{job}/events", VIEWER, get(control::events)),
         ("/jobs/{job}/logs", VIEWER, get(looks::logs)),
         ("/jobs/{job}/operators/{operator}/subtasks", VIEWER, get(looks::subtasks)),
-        // A viewer sees figures and no data. An operator can read any table by SQL.
+        // Viewers may see metrics but not rows. Operators can read any table with SQL anyway.
         ("/jobs/{job}/operators/{operator}/rows", OPERATOR, get(looks::rows)),
         ("/savepoints", VIEWER, get(control::savepoints)),
         ("/workers", VIEWER, get(control::workers)),

@@ -1,7 +1,8 @@
-//! `/api/v1/stream`: the answers of several routes as server-sent events, first whole and then as patches, one event a second.
+//! `/api/v1/stream`: sends the responses of several routes as server-sent events, first in full and then as patches,
+//! one event per second.
 //!
-//! A browser has six connections to a host that speaks HTTP/1.1. So only three streams of one browser stay open; a further one
-//! ends after its first event, and its tab asks again.
+//! A browser opens at most six HTTP/1.1 connections per host, so only three streams per browser stay open. Any further
+//! stream ends after its first event, and its tab polls instead.
 
 use super::answer::Refusal;
 use super::feeds::{Expired, Feed, Feeds};
@@ -26,25 +27,25 @@ use tokio_stream::wrappers::ReceiverStream;
 
 const TOPICS_MAX: usize = 16;
 const STREAMS_OF_A_BROWSER: usize = 3;
-/// More viewers than this poll.
+/// Maximum number of open streams. Further viewers fall back to polling.
 const STREAMS_MAX: usize = 500;
 
-/// A viewer that takes no event for so long is dropped.
+/// A viewer that does not read an event within this time is disconnected.
 const SLOW: Duration = Duration::from_secs(30);
 
-/// The answers of a stream that has ended are kept for so long: its tab asks again, with the same topics or with others.
+/// How long the cached responses of an ended stream are retained, since its tab reconnects with the same or other topics.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// It becomes true when the coordinator goes down.
+/// Becomes true when the coordinator shuts down.
 #[derive(Clone)]
 pub struct Closing(pub watch::Receiver<bool>);
 
 pub struct Streams {
     gate: Gate,
-    /// The routes that may be topics, each behind its guard.
+    /// The routes that can be topics, each with its access check.
     routes: Router,
     feeds: Feeds,
-    /// The browser of each open stream.
+    /// The browser id of each open stream.
     open: Mutex<Vec<String>>,
 }
 
@@ -54,7 +55,7 @@ impl Streams {
     }
 }
 
-/// A place among the streams that stay open.
+/// A permit to keep a stream open. Released on drop.
 struct Seat(Arc<Streams>, String);
 
 impl Seat {
@@ -86,7 +87,7 @@ struct Topic {
 struct Viewer {
     streams: Arc<Streams>,
     topics: Vec<Topic>,
-    /// What says who the caller is.
+    /// The headers that authenticate the caller.
     headers: HeaderMap,
     origin: Option<ConnectInfo<Origin>>,
 }
@@ -134,7 +135,7 @@ pub async fn open(
         drop(out);
         sleep(LINGER).await;
     });
-    // The last header keeps nginx from holding events back.
+    // The last header stops nginx from buffering the events.
     let headers = [("content-type", "text/event-stream"), ("cache-control", "no-store"), ("x-accel-buffering", "no")];
     Ok((headers, Body::from_stream(ReceiverStream::new(events))).into_response())
 }
@@ -153,7 +154,7 @@ impl Viewer {
                 return;
             }
             sleep(Duration::from_millis(1000 - now_ms() % 1000)).await;
-            // Other viewers may keep the topics fresh, and this one's token may have been revoked.
+            // Check the token again: it may have been revoked, which would go unnoticed while other viewers refresh the topics.
             if self
                 .streams
                 .gate

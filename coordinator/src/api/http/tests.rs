@@ -8,7 +8,7 @@ use axum::body::Body;
 use ef_tls::{Secret, Token};
 use tower::ServiceExt;
 
-/// A listener that asks for a login.
+/// The guard of a listener that requires a login.
 fn guarded(handle: Handle) -> Gate {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let security = Security::own(directory.path(), Vec::new(), Default::default(), Arc::new(|| 1_800_000_000_000));
@@ -16,7 +16,7 @@ fn guarded(handle: Handle) -> Gate {
 }
 
 #[tokio::test]
-async fn token_is_taken_however_its_scheme_is_written() {
+async fn token_scheme_is_case_insensitive() {
     let token = Token { root: None, id: "t-1".into(), secret: Secret::new().expect("chance") }.reveal();
     for (header, taken) in [("Bearer", true), ("bearer", true), ("BEARER ", true), ("Basic", false), ("", false)] {
         let (handle, asked) = leader(|_| Err(Error::new(Code::Denied, "revoked")));
@@ -30,7 +30,7 @@ async fn token_is_taken_however_its_scheme_is_written() {
 }
 
 #[tokio::test]
-async fn stranger_is_asked_to_log_in_and_whoever_may_not_do_it_is_refused() {
+async fn unauthenticated_gets_401_and_unauthorized_gets_403() {
     let viewer = Caller { right: Right::Person(Level::Viewer), ..Caller::local("anna") };
     let token = Token { root: None, id: "t-1".into(), secret: Secret::new().expect("chance") }.reveal();
     for (method, path, shown, code, expected, asks) in [

@@ -1,22 +1,23 @@
-//! The figures under the names and labels of Flink's Prometheus reporter, for boards that were made for Flink. As there, counters
-//! are gauges.
+//! Metrics with the names and labels of Flink's Prometheus reporter, for dashboards built for Flink. As in Flink,
+//! counters are exported as gauges.
 
 use super::{Figures, JobFigures, Page};
 use crate::api::flink::job_id;
 use ef_proto::wire::generated::control::{SubtaskRow, Worker};
 
-/// A task, which Flink calls a vertex.
+/// The metrics of one task, which Flink calls a vertex.
 #[derive(Clone, Debug, Default)]
 pub struct TaskFigures {
     pub id: String,
     pub name: String,
-    /// Each subtask of its first and of its last operator.
+    /// For each subtask, the metrics of the task's first and last operator.
     pub subtasks: Vec<(SubtaskRow, SubtaskRow)>,
 }
 
 const HELP: &str = "As in Flink.";
 
-/// A name, and its value. None: it is not measured. Flink's REST routes use these tables, too.
+/// A Flink metric name and the function that reads its value, or None if it is not measured. Flink's REST routes use
+/// the same tables.
 type OfJob = (&'static str, fn(&JobFigures, u64) -> Option<u64>);
 type OfSubtask = (&'static str, fn(&SubtaskRow, &SubtaskRow) -> Option<f64>);
 type OfWorker = (&'static str, fn(&Worker) -> f64);
@@ -49,7 +50,7 @@ pub(in crate::api) const SUBTASKS: [OfSubtask; 9] = [
     ("currentInputWatermark", |first, _| Some(first.watermark_ms? as f64)),
 ];
 
-/// The JVM's names stand for the whole process.
+/// Flink's JVM metrics, filled with the values of the whole worker process.
 pub(in crate::api) const WORKERS: [OfWorker; 3] = [
     ("Status_JVM_CPU_Load", |worker| f64::from(worker.cpu_millis) / 1000.0),
     ("Status_JVM_Memory_Heap_Used", |worker| worker.resident_bytes as f64),

@@ -1,4 +1,4 @@
-//! The figures that alerts rest on: findings, certificates, refused calls, the disk and the replicated log.
+//! The metrics that alerts are based on: findings, certificates, refused calls, the disk and the replicated log.
 
 use super::{Figures, Page, seconds};
 use ef_proto::wire::generated::access::Member;
@@ -12,9 +12,9 @@ pub struct Health {
     pub sites: Vec<SiteRow>,
     pub members: Vec<Member>,
     pub refused_calls: u64,
-    /// The disk of the data directory.
+    /// Size and free space of the data directory's disk.
     pub disk: Option<ef_store::Space>,
-    /// Writes of the replicated log that have waited for the disk, and for how long.
+    /// Number and total duration of the replicated log's synced writes.
     pub log_writes: Option<(u64, Duration)>,
 }
 
@@ -26,7 +26,7 @@ pub(super) fn write(page: &mut Page, figures: &Figures, now_ms: u64) {
         page.sample("edgeflow_finding", &[("kind", kind), ("severity", severity), ("about", about), ("name", name)], 1);
     }
     let name = "edgeflow_site_full_in_seconds";
-    page.family(name, "gauge", "The time until a site that is away has no more room for rows.");
+    page.family(name, "gauge", "Time until an offline site runs out of space for rows.");
     for site in sites {
         let left = site.full_at_ms.map(|at_ms| seconds(at_ms.saturating_sub(now_ms)));
         left.into_iter().for_each(|left| page.sample(name, &[("site", &site.name), ("tier", &site.tier)], left));
@@ -38,14 +38,19 @@ pub(super) fn write(page: &mut Page, figures: &Figures, now_ms: u64) {
         .iter()
         .for_each(|worker| page.sample(name, &[("worker", &worker.id), ("version", &worker.version)], 1));
     let name = "edgeflow_member_certificate_expiry_seconds";
-    page.family(name, "gauge", "When the certificate of a worker or a site ends, in seconds since 1970.");
+    page.family(name, "gauge", "When the certificate of a worker or a site expires, in seconds since 1970.");
     for member in members.iter().filter(|member| member.state != "REVOKED") {
         page.sample(name, &[("role", &member.role), ("member", &member.name)], seconds(member.expires_at_ms));
     }
     let help = "Calls with a token or a certificate that is not valid.";
     page.one("edgeflow_coordinator_refused_calls_total", "counter", help, refused_calls);
     if let Some(disk) = disk {
-        page.one("edgeflow_coordinator_disk_free_bytes", "gauge", "Room on the disk of the data directory.", disk.free);
+        page.one(
+            "edgeflow_coordinator_disk_free_bytes",
+            "gauge",
+            "Free space on the disk of the data directory.",
+            disk.free,
+        );
         page.one(
             "edgeflow_coordinator_disk_size_bytes",
             "gauge",
@@ -60,6 +65,11 @@ pub(super) fn write(page: &mut Page, figures: &Figures, now_ms: u64) {
             "Writes of the replicated log that waited for the disk.",
             writes,
         );
-        page.one("edgeflow_raft_sync_seconds_total", "counter", "The time that these writes took.", time.as_secs_f64());
+        page.one(
+            "edgeflow_raft_sync_seconds_total",
+            "counter",
+            "Total time of the replicated log's synced writes.",
+            time.as_secs_f64(),
+        );
     }
 }

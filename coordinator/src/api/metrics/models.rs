@@ -1,4 +1,4 @@
-//! The figures of models: the versions in use, and what guards have counted of each version.
+//! Model metrics: the versions in use, and each rollout guard's counts per version.
 
 use super::Page;
 use crate::models::View;
@@ -6,7 +6,8 @@ use ef_proto::plan::Guard;
 use ef_proto::wire::generated::control::{ModelUse, Tally};
 use std::collections::BTreeMap;
 
-/// Names that the other families have: a guard of such a name has only its row in `bad_rows_total`.
+/// Names that other metric families already use. A guard with such a name gets no family of its own, only its sample in
+/// `bad_rows_total`.
 const TAKEN: [&str; 2] = ["judged_rows", "bad_rows"];
 
 pub(super) fn write(page: &mut Page, View { uses, tallies, .. }: &View) {
@@ -22,8 +23,12 @@ pub(super) fn write(page: &mut Page, View { uses, tallies, .. }: &View) {
         }
     };
     of_uses("edgeflow_model_version", "The version that a job scores with; 0: none.", |used| used.version);
-    of_uses("edgeflow_model_candidate_version", "The version that is tried beside it; 0: none.", |used| used.candidate);
-    of_uses("edgeflow_model_behind", "1 while the job lacks the versions that it is to have.", |used| {
+    of_uses(
+        "edgeflow_model_candidate_version",
+        "The candidate version that is tried alongside the current one; 0: none.",
+        |used| used.candidate,
+    );
+    of_uses("edgeflow_model_behind", "1 while the job does not yet run its assigned versions.", |used| {
         (used.state != "CURRENT").into()
     });
     let mut of_tallies = |name: &str, kind: &str, help: &str, tallies: &[&Tally], value: fn(&Tally) -> f64| {
@@ -40,7 +45,7 @@ pub(super) fn write(page: &mut Page, View { uses, tallies, .. }: &View) {
     of_tallies("edgeflow_model_bad_rows_total", "counter", "Rows that a guard has counted.", &all, |it| it.bad as f64);
     let mut by_guard: BTreeMap<String, Vec<&Tally>> = BTreeMap::new();
     for tally in tallies {
-        // A site's report may have any name.
+        // Sanitize the guard name: a site may report any string.
         let name = tally.guard.replace(|c: char| !c.is_ascii_alphanumeric(), "_").to_lowercase();
         by_guard.entry(name).or_default().push(tally);
     }

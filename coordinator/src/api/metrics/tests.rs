@@ -1,13 +1,13 @@
-//! The page is read as Prometheus would, strictly.
+//! Tests that parse the metrics as strictly as Prometheus does.
 
 use super::*;
 use ef_proto::wire::generated::control::{Losses, SiteJob};
 use std::collections::BTreeSet;
 
-/// Name, labels in order, value.
+/// A sample: metric name, labels in order, and value.
 type Sample = (String, Vec<(String, String)>, f64);
 
-/// All samples of a page, or what is wrong with it.
+/// Parses all samples, or returns the first format error.
 fn parse(page: &str) -> Result<Vec<Sample>, String> {
     let mut samples = Vec::new();
     let mut families: BTreeSet<String> = BTreeSet::new();
@@ -108,7 +108,7 @@ fn figures() -> Figures {
         losses: Some(Losses { late_rows: 81, bad_rows: 3, ..Losses::default() }),
         ..SiteJob::default()
     };
-    // Its job starts again, and its log has not been read yet.
+    // This site's job is restarting and has not read its log yet.
     let restarts = SiteJob { losses: Some(Losses { dropped_rows: 7, ..Losses::default() }), ..SiteJob::default() };
     let site = |name: &str, state: &str, backlogs: &[(u64, u64)]| Site {
         name: name.into(),
@@ -156,7 +156,7 @@ fn figures() -> Figures {
 }
 
 #[test]
-fn page_is_in_prometheus_format_and_its_labels_read_back() {
+fn output_is_valid_prometheus_format_and_labels_round_trip() {
     let page = render(&figures(), 10_000);
     let samples = parse(&page).expect("a valid page");
     let of = |name: &str, labels: &[(&str, &str)]| {
@@ -206,7 +206,7 @@ fn page_is_in_prometheus_format_and_its_labels_read_back() {
 }
 
 #[test]
-fn each_reason_has_a_sample_of_its_own() {
+fn each_stall_reason_has_its_own_sample() {
     let samples = parse(&render(&figures(), 10_000)).expect("a valid page");
     let waiting = |name: &str, label: &str, of: &str| {
         let mine = samples.iter().filter(|(family, labels, _)| {
@@ -224,13 +224,13 @@ fn each_reason_has_a_sample_of_its_own() {
 }
 
 #[test]
-fn page_of_an_empty_cluster_is_valid() {
+fn metrics_of_an_empty_cluster_are_valid() {
     assert_eq!(parse(&render(&Figures::default(), 0)).map(|samples| samples.len() > 9), Ok(true));
 }
 
-/// The parser would find what `render` might get wrong.
+/// Checks that the test parser detects the mistakes that `render` could make.
 #[test]
-fn parser_refuses_what_prometheus_would() {
+fn parser_rejects_what_prometheus_rejects() {
     let head = "# HELP edgeflow_x X.\n# TYPE edgeflow_x gauge\n";
     assert!(parse(&format!("{head}edgeflow_x{{a=\"1\",b=\"\\\"\"}} 1.5\n")).is_ok());
     for bad in
@@ -244,7 +244,7 @@ fn parser_refuses_what_prometheus_would() {
 }
 
 #[test]
-fn manual_has_each_figure_and_its_alarms_name_no_other() {
+fn manual_lists_every_metric_and_alerts_use_only_those() {
     let page = render(&figures(), 10_000);
     let families: BTreeSet<&str> =
         page.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split(' ').next()).collect();
@@ -259,7 +259,7 @@ fn manual_has_each_figure_and_its_alarms_name_no_other() {
             family.strip_prefix(begin).is_some_and(|rest| figures.contains(&format!("`{rest}`")))
         })
     };
-    // The table of counters has their whole names, and sites have them without an end.
+    // The manual's counter table has the full names; the per-site metrics have no suffix.
     let is_counter = |family: &str| {
         let at_site = family.strip_prefix("edgeflow_site_").map(|name| format!("\n| `{name}` | "));
         cluster.contains(&format!("`{family}`")) || at_site.is_some_and(|row| cluster.contains(&row))

@@ -1,4 +1,4 @@
-//! Sites against a leader that answers what the test says, over real connections.
+//! Tests of the site service against a scripted leader, over real connections.
 
 use super::super::tests::{Asked, leader};
 use super::*;
@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 
-/// The service on a free port, and the link of the site that has dialled.
+/// The service on a free port, and the link of the connected site.
 struct Rig {
     asked: Asked,
     link: Arc<Mutex<Option<Link>>>,
@@ -71,7 +71,7 @@ impl Dialled {
         self.say(Report::State(SiteState { jobs: jobs.iter().map(job).collect(), ..SiteState::default() })).await;
     }
 
-    /// In words.
+    /// Returns the next command from the coordinator, as a short description.
     async fn hears(&mut self) -> Result<String, Error> {
         let order = self.orders.message().await.map_err(|status| Error::from_status(&status))?;
         let Some(SiteOrder { body: Some(order) }) = order else { return Ok("the end".into()) };
@@ -102,7 +102,7 @@ fn wanted(jobs: &[(&str, u32)]) -> Told {
 }
 
 #[tokio::test]
-async fn site_gets_the_texts_that_it_lacks_and_then_the_list() {
+async fn site_gets_missing_revisions_before_the_job_list() {
     let rig = Rig::new().await;
     let mut site = rig.dial("plant-a").await;
     site.hears_all(&["welcome"]).await;
@@ -110,7 +110,7 @@ async fn site_gets_the_texts_that_it_lacks_and_then_the_list() {
     site.hears_all(&["text b#2", "run a#1 b#2"]).await;
     rig.tell(wanted(&[("a", 1)]));
     site.hears_all(&["run a#1"]).await;
-    // A text that has gone meanwhile: the next list is on its way.
+    // A revision was removed in the meantime, so a newer list will follow.
     rig.tell(wanted(&[("a", 2), ("gone", 1)]));
     site.hears_all(&["text a#2"]).await;
     rig.tell(wanted(&[("a", 2), ("b", 2)]));
@@ -123,7 +123,7 @@ async fn site_gets_the_texts_that_it_lacks_and_then_the_list() {
 }
 
 #[tokio::test]
-async fn site_may_have_thousands_below_it() {
+async fn site_may_report_thousands_of_child_sites() {
     let rig = Rig::new().await;
     let mut region = rig.dial("north").await;
     region.hears_all(&["welcome"]).await;
@@ -137,7 +137,7 @@ async fn site_may_have_thousands_below_it() {
 }
 
 #[tokio::test]
-async fn site_that_is_refused_or_says_nonsense_hears_why() {
+async fn refused_or_misbehaving_site_gets_the_reason() {
     let rig = Rig::new().await;
     let mut stranger = rig.dial("stranger").await;
     assert!(stranger.hears().await.is_err_and(|end| end.code == Code::Invalid && end.message.contains("no such tier")));
@@ -148,7 +148,7 @@ async fn site_that_is_refused_or_says_nonsense_hears_why() {
 }
 
 #[tokio::test]
-async fn coordinator_that_goes_down_says_so() {
+async fn site_is_notified_of_coordinator_shutdown() {
     let rig = Rig::new().await;
     let mut site = rig.dial("plant-a").await;
     site.hears_all(&["welcome"]).await;

@@ -1,4 +1,4 @@
-//! Links that break without a word, and what silent ones cost.
+//! Tests of connections that break silently, and of the traffic on idle connections.
 
 use super::*;
 use ef_proto::rpc::Report;
@@ -8,15 +8,15 @@ use std::io::{Read, Write};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use tonic::transport::Endpoint;
 
-/// What has passed a cable, in both directions.
+/// The traffic through a test proxy, in both directions.
 #[derive(Default)]
 struct Passed {
     bytes: AtomicUsize,
     pieces: AtomicUsize,
 }
 
-/// Between a worker or a site and the coordinator; when frozen, it keeps both connections and passes nothing on, as a cut cable
-/// does.
+/// A TCP proxy between a worker or site and the coordinator. When frozen, it keeps both connections open and forwards
+/// nothing, like a cut cable.
 fn cable(to: SocketAddr, frozen: Arc<AtomicBool>, passed: Arc<Passed>) -> SocketAddr {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("bound");
@@ -45,10 +45,10 @@ fn both<T>((a, b): (std::io::Result<T>, std::io::Result<T>)) -> (T, T) {
     (a.expect("a socket"), b.expect("a socket"))
 }
 
-/// After so long silent connections are asked here.
+/// The keepalive ping interval in these tests.
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// The rim behind a cable.
+/// The API servers, reached through a test proxy.
 struct Behind {
     endpoint: Endpoint,
     frozen: Arc<AtomicBool>,
@@ -72,7 +72,7 @@ async fn behind_a_cable(handle: &Handle, worker: Duration) -> Behind {
 async fn session_over_a_dead_link_ends_by_itself() {
     let (sender, mut mailbox) = mpsc::channel(4);
     let behind = behind_a_cable(&Handle::new(sender), Duration::from_secs(1)).await;
-    // As workers do, whose heartbeats are not seen here.
+    // Send heartbeats as a real worker does; the test does not inspect them.
     let endpoint =
         behind.endpoint.clone().http2_keep_alive_interval(Duration::from_millis(50)).keep_alive_while_idle(true);
     let mut client = AgentsClient::new(endpoint.connect().await.expect("connects"));
@@ -85,7 +85,7 @@ async fn session_over_a_dead_link_ends_by_itself() {
     assert!(matches!(mailbox.recv().await, Some(Message::Disconnected { .. })));
 }
 
-/// The link of a site without jobs, and the questions of its coordinator.
+/// Connects a site without jobs. Also returns the requests that the leader receives.
 async fn idle_site() -> (Behind, Asked, mpsc::Sender<SiteReport>, tonic::Streaming<SiteOrder>) {
     let (handle, asked) = leader(|request| match request {
         Request::SiteHello { .. } | Request::SiteState { .. } | Request::SiteLost { .. } => Ok(Response::Done),
@@ -107,7 +107,7 @@ async fn idle_site() -> (Behind, Asked, mpsc::Sender<SiteReport>, tonic::Streami
 }
 
 #[tokio::test]
-async fn site_behind_a_dead_link_is_away() {
+async fn site_with_a_dead_link_goes_offline() {
     let (behind, asked, _reports, _orders) = idle_site().await;
     behind.frozen.store(true, Ordering::SeqCst);
     while !matches!(last(&asked), Some(Request::SiteLost { .. })) {
@@ -117,14 +117,14 @@ async fn site_behind_a_dead_link_is_away() {
 
 #[tokio::test]
 async fn idle_site_costs_at_most_20_mb_a_month() {
-    /// In front of each piece: TLS, TCP with its timestamps, IP. A piece that nothing answers is acknowledged without content.
+    /// Header bytes per packet: TLS, TCP with timestamps, and IP. A packet without a reply also causes an empty ACK.
     const HEADS: f64 = 22.0 + 32.0 + 20.0;
     const EMPTY: f64 = 32.0 + 20.0;
     const MONTH: Duration = Duration::from_secs(30 * 86_400);
     let (behind, _asked, _reports, _orders) = idle_site().await;
     let passed = || (behind.passed.bytes.load(Ordering::SeqCst), behind.passed.pieces.load(Ordering::SeqCst));
     let (before, began) = (passed(), tokio::time::Instant::now());
-    // Ten questions, and their answers.
+    // Ten pings and their replies.
     while passed().1 < before.1 + 20 {
         tokio::time::sleep(INTERVAL / 10).await;
     }

@@ -1,4 +1,4 @@
-//! Tokens, members, and who a caller is.
+//! The leader's handling of tokens, members and authentication.
 
 use super::{Core, Effect, RequestId};
 use crate::access::{Caller, Right};
@@ -14,7 +14,7 @@ use ef_proto::wire::generated::access as wire;
 use ef_tls::Role;
 
 impl Core {
-    /// The caller that a token belongs to.
+    /// Verifies a token and returns the caller that it belongs to.
     pub(super) fn authenticate(&self, id: &str, hash: &str, now: u64) -> Result<Caller, Error> {
         let token = self.meta.access.tokens.get(id).ok_or_else(unknown_token)?;
         token.check(hash, now)?;
@@ -30,7 +30,8 @@ impl Core {
         }
     }
 
-    /// Checks the token of each request in a stream: it may have been revoked since the stream began.
+    /// Checks the caller's token again. Needed for each request in a stream, because the token may have been revoked
+    /// since the stream began.
     pub(super) fn check_caller(&self) -> Result<(), Error> {
         let Right::Person(_) = self.caller.right else { return Ok(()) };
         match self.meta.access.tokens.get(&self.caller.proof) {
@@ -39,7 +40,7 @@ impl Core {
         }
     }
 
-    /// Checks the member that a certificate names: it must not be revoked, and the key must be its own.
+    /// Checks the member that a certificate names: it must not be revoked, and the key must be the member's.
     pub(super) fn recognise(&self, id: &str, key: Option<&str>) -> Result<(), Error> {
         let denied = |what: &str| Err(Error::new(Code::Denied, format!("`{id}` {what}")));
         match (self.meta.access.members.get(id), key) {
@@ -94,7 +95,8 @@ impl Core {
         Ok(())
     }
 
-    /// Decides whether a machine gets a certificate. `member` as it asks for it: what the token grants is filled in here.
+    /// Decides whether a machine gets a certificate. `member` is the machine's request; the tier and site that the
+    /// token grants are filled in here.
     pub(super) fn enrol(&mut self, id: RequestId, mut member: Member, hash: &str, proven: bool) -> Result<(), Error> {
         let now = member.issued_at_ms;
         if member.token.is_empty() {
@@ -136,7 +138,7 @@ impl Core {
         Ok(())
     }
 
-    /// The reason why a command changes nothing: an earlier one in the log has overtaken it.
+    /// Returns the error for a command that has no effect because an earlier log entry conflicts with it.
     pub(super) fn refused(&self, command: &Command) -> Option<Error> {
         match command {
             Command::Access(change) => match &**change {
@@ -163,7 +165,7 @@ impl Core {
         }
         let worker = WorkerId(member.name);
         let Some(session) = self.workers.session(&worker).filter(|_| member.role == Role::Worker) else { return };
-        // Other workers get its tasks, so they must end there.
+        // Cancel the revoked worker's tasks, because they are reassigned to other workers.
         for (job, region) in self.regions_on(&worker) {
             let incarnation = self.meta.jobs[&job].regions[&region].incarnation;
             let deployment = DeploymentId { job, region, incarnation };
@@ -195,8 +197,8 @@ impl Core {
         Ok(())
     }
 
-    /// A worker that has joined is where its token said, and is not revoked. One without a record is on this machine, or
-    /// has a certificate from outside.
+    /// Checks that an enrolled worker has the tier and site that its token granted, and is not revoked. A worker
+    /// without a member record is local or has an externally issued certificate.
     pub(super) fn check_member(&self, hello: &Hello) -> Result<(), Error> {
         let id = access::member_id(Role::Worker, &hello.worker.0);
         match self.meta.access.members.get(&id) {

@@ -1,4 +1,4 @@
-//! Checkpoints from trigger to retirement: steps the job's machine and executes its actions in order.
+//! The checkpoint lifecycle from trigger to deletion: steps the job's checkpoint state machine and executes its actions in order.
 
 use super::run::{ChangePhase, CheckpointPhase, CheckpointView, InFlight, Suspension, sinks};
 use super::{Core, Effect};
@@ -12,8 +12,8 @@ use ef_proto::rpc;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-/// The log reserves epochs in blocks of this size. So one entry serves many checkpoints, and a new leader skips at most this
-/// many numbers.
+/// The log reserves epochs in blocks of this size, so one entry serves many checkpoints, and a new leader skips at most
+/// this many epochs.
 const EPOCHS: u64 = 32;
 
 impl Core {
@@ -40,17 +40,17 @@ impl Core {
         self.mend_switch(job, now);
     }
 
-    /// Replaces ids of operators in a message by their names, which contain the names of tables.
+    /// Replaces operator ids in a message with operator names, which include table names.
     fn by_name(&self, job: &JobId, reason: String) -> String {
         let operators = self.runs.get(job).into_iter().flat_map(|run| &run.plan.operators);
-        // An id behind a slash is part of a path.
+        // An id after a slash is part of a path and stays unchanged.
         operators.fold(reason, |text, op| {
             let (id, in_path) = (op.id.to_string(), format!("/{}", op.id));
             text.split(&in_path).map(|part| part.replace(&id, &op.name)).collect::<Vec<_>>().join(&in_path)
         })
     }
 
-    /// Aborts a checkpoint again for a task that still acknowledges it.
+    /// Sends Abort again when a task acknowledges a checkpoint that was already aborted.
     fn ignored(&mut self, job: &JobId, event: &Step) {
         let Step::Acked { epoch, .. } = event else { return };
         let Some(run) = self.runs.get(job) else { return };
@@ -73,12 +73,12 @@ impl Core {
         run.in_flight = Some(in_flight);
         run.trace(|traces| traces.trigger(epoch, now));
         let Some(meta) = self.meta.jobs.get(job) else { return };
-        // After the last checkpoint there is nothing to deploy anew.
+        // After the terminal checkpoint there is nothing to redeploy.
         if meta.pending.is_some() && run.change == ChangePhase::None && cause != Cause::Terminal {
             run.change = ChangePhase::AwaitsCheckpoint(epoch);
         }
         let reserved = meta.reserved;
-        // Reserved in advance, so that triggers rarely wait for the log.
+        // Reserve epochs in advance, so that triggers rarely wait for the log.
         if epoch.0 + EPOCHS / 4 > run.reserving.0 {
             run.reserving = Epoch(epoch.0 + EPOCHS);
             let upto = run.reserving;
@@ -89,11 +89,12 @@ impl Core {
         }
     }
 
-    /// Triggers the checkpoint at the workers once the log has reserved its epoch: no later leader gives that out again.
+    /// Sends the checkpoint trigger to the workers once the log has reserved its epoch, so that no later leader can
+    /// reuse the epoch.
     pub(super) fn release_trigger(&mut self, job: &JobId) {
         let Some(reserved) = self.meta.jobs.get(job).map(|job| job.reserved) else { return };
         let is_due = |it: &InFlight| matches!(it.phase, CheckpointPhase::AwaitsEpoch) && it.epoch <= reserved;
-        // After a switch that has failed, regions are about to start again.
+        // Do not trigger after a failed model switch: the regions are about to restart.
         if !self.runs.get(job).is_some_and(|run| !run.switch.is_torn && run.in_flight.as_ref().is_some_and(is_due)) {
             return;
         }
@@ -108,7 +109,7 @@ impl Core {
         self.step_machine(job, Step::Request, now);
     }
 
-    /// All acks are in: builds the manifest and sends it to the store.
+    /// Builds the manifest and sends it to the store, once all tasks have acknowledged.
     fn put(&mut self, job: &JobId, parts: Parts, now: u64) {
         let Some(run) = self.runs.get_mut(job) else { return };
         let Parts { epoch, terminal, triggered_at_ms, states } = parts;
@@ -162,12 +163,12 @@ impl Core {
             generation: manifest.models.generation,
         };
         run.trace(|traces| traces.checkpoint_passed(epoch, Traced::Manifest, now));
-        // Proposed before `Complete`, which ends the trial of a text.
+        // Record the dropped state before `Complete`, which ends a new revision's trial period.
         self.note_left(job, now);
         self.propose(Command::Complete { job: job.clone(), at_ms: now, checkpoint });
     }
 
-    /// The checkpoint is in the log: sinks may publish.
+    /// Handles a checkpoint that the log has recorded. Sinks may now commit.
     pub(super) fn recorded(&mut self, job: &JobId, epoch: Epoch, now: u64) {
         let Some(run) = self.runs.get_mut(job).filter(|run| !run.is_over()) else { return };
         let Some(in_flight) = run.in_flight.take_if(|in_flight| in_flight.epoch == epoch) else { return };
@@ -190,11 +191,11 @@ impl Core {
         }
         let starts_change = self.starts_change(job, epoch, now);
         if starts_change {
-            // No other checkpoint before the regions are deployed anew.
-            let reason = "a part of the job is to be deployed anew".to_string();
+            // Block further checkpoints until the regions are redeployed.
+            let reason = "a part of the job is to be redeployed".to_string();
             self.step_machine(job, Step::Restarting { subtasks: Vec::new(), reason }, now);
         }
-        // Otherwise sinks publish first.
+        // If the change cannot proceed yet, it waits until the sinks have committed.
         let proceeds = starts_change && self.runs.get(job).is_some_and(|run| run.change == ChangePhase::Proceeds);
         self.step_machine(job, Step::ManifestPut { epoch }, now);
         if proceeds {
@@ -218,7 +219,7 @@ impl Core {
             run.change = ChangePhase::None;
         }
         if !run.all_running() {
-            // Regions start again: savepoints and changes that waited for this checkpoint wait for the next.
+            // Regions are restarting: savepoints and changes that waited for this checkpoint wait for the next one.
             let wanted = gives_up || !in_flight.savepoints.is_empty();
             run.savepoints.extend(in_flight.savepoints);
             if wanted {
@@ -236,7 +237,7 @@ impl Core {
         }
     }
 
-    /// Too many checkpoints have failed in a row: the whole job starts again, and the count starts at 0.
+    /// Restarts the whole job after too many consecutive checkpoint failures, and resets the failure count.
     pub(super) fn checkpoints_failed(&mut self, job: &JobId, cause: String, now: u64) {
         let Some(run) = self.runs.get_mut(job) else { return };
         let Some(meta) = self.meta.jobs.get(job) else { return };
@@ -246,7 +247,7 @@ impl Core {
         let wanted = !run.savepoints.is_empty() || meta.pending.is_some();
         let regions: Vec<u32> = (0..run.tasks.regions).collect();
         if wanted {
-            self.request_checkpoint(job, now); // the new machine does not know the old one's requests
+            self.request_checkpoint(job, now); // the new state machine has lost the old one's pending requests
         }
         self.regions_failed(job, &regions, cause, true, now);
     }

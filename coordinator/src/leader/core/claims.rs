@@ -1,5 +1,4 @@
-//! Checks the description that a site sends of itself and of the sites below it: it must be possible, and short enough for the
-//! log.
+//! Validates what a site reports about itself and its child sites: it must be consistent, and small enough for the log.
 
 use super::Core;
 use crate::meta;
@@ -13,13 +12,13 @@ use std::collections::BTreeMap;
 type Result<T> = std::result::Result<T, Error>;
 
 const LABELS_MAX: usize = 256;
-/// The log keeps at most this many sites below one site.
+/// Maximum number of child sites that the log stores per site.
 const SITES_BELOW_MAX: usize = 10_000;
 /// Longest accepted label or version.
 const TEXT_CHARS_MAX: usize = 253;
 
 impl Core {
-    /// Checks whether a site with this Hello may be below this coordinator. Returns its tier.
+    /// Checks whether the site that sent this Hello may be a child of this coordinator. Returns its tier.
     pub(super) fn check_site(&self, hello: &SiteHello) -> Result<Tier> {
         let name = &hello.site;
         check_site(name).map_err(Error::invalid)?;
@@ -31,12 +30,12 @@ impl Core {
         };
         if tier >= here {
             return refused(format!(
-                "it is in tier {tier}, and the place above it in tier {here}; that must be higher"
+                "it is in tier {tier}, and its parent in tier {here}; the parent's tier must be higher"
             ));
         }
         let own = &self.config.site;
         if !own.is_empty() && !name.strip_prefix(own.as_str()).is_some_and(|rest| rest.starts_with('/')) {
-            return refused(format!("the place above it is site `{own}`; its name must begin with `{own}/`"));
+            return refused(format!("its parent is site `{own}`; its name must begin with `{own}/`"));
         }
         if hello.labels.len() > LABELS_MAX {
             return refused(format!("{} labels; at most {LABELS_MAX} are accepted", hello.labels.len()));
@@ -54,7 +53,7 @@ impl Core {
     }
 }
 
-/// The sites below a site, without those that cannot be there.
+/// Converts the child sites that a site reports, skipping invalid ones.
 pub(super) fn sites_below(name: &str, at: Tier, said: SitesBelow) -> BTreeMap<String, meta::Below> {
     let read = |site: SiteBelow| {
         let tier = Tier::parse(&site.tier).filter(|tier| *tier < at)?;
