@@ -1,7 +1,7 @@
-//! Folds functions with the same machine code when the small efctl is linked, which saves 8 % of its file.
+//! Enables identical code folding when the small efctl is linked, which makes the binary 8 % smaller.
 //!
-//! Only lld does that, and rustc brings it for one target. The programs with Kafka and RocksDB are left as they are:
-//! C and C++ libraries may tell functions apart by their address, Rust does not.
+//! Only lld supports this, and rustc ships lld for one target. Builds with Kafka or RocksDB are not folded: C and C++
+//! libraries may compare function addresses, which Rust code does not rely on.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

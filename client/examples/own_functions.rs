@@ -1,7 +1,7 @@
-//! An `efctl run` of one's own, with a function in Rust: `cargo run --release --example own_functions -- FILE`.
+//! A custom `efctl run` with a user-defined function in Rust: `cargo run --release --example own_functions -- FILE`.
 //!
-//! The file calls it after `CREATE FUNCTION dew_point AS 'native'`. Functions that are not compiled with the program are modules of
-//! WebAssembly: see `deploy/functions`.
+//! The SQL file can call the function after `CREATE FUNCTION dew_point AS 'native'`. Functions that are not compiled
+//! into the binary are WebAssembly modules: see `deploy/functions`.
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-/// The temperature at which water begins to settle, by air temperature and relative humidity in percent (Magnus' formula).
+/// The dew point for an air temperature and a relative humidity in percent (Magnus formula).
 fn dew_point(celsius: f64, humidity: f64) -> f64 {
     let gamma = (humidity / 100.0).ln() + 17.62 * celsius / (243.12 + celsius);
     243.12 * gamma / (17.62 - gamma)

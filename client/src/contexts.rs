@@ -1,4 +1,4 @@
-//! The coordinators that a person has logged in to, in a file that only that person may read: it holds tokens.
+//! The coordinators that the user has logged in to. The file contains tokens, so only its owner may read it.
 
 use ef_proto::error::{Code, Error};
 use ef_tls::{Fingerprint, Token};
@@ -8,16 +8,16 @@ use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// Shows itself nowhere: of its token only the id may be seen.
+/// A saved login. Implements neither `Debug` nor `Display`, so that the token's secret is never printed.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Context {
     pub name: String,
-    /// As `--coordinator` takes it.
+    /// The coordinator's URLs, in the syntax of `--coordinator`.
     pub coordinator: String,
-    /// The whole text, with its secret. None: the coordinator asks for no login.
+    /// The full token, including its secret. None if the coordinator requires no login.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
-    /// A file of roots, by which a coordinator with a certificate from outside is known.
+    /// A file of root certificates, to verify a coordinator whose certificate is from an external CA.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
     #[serde(default)]
@@ -29,7 +29,7 @@ impl Context {
         self.token.as_deref().map(Token::parse).transpose()
     }
 
-    /// The coordinator is known by this root from now on.
+    /// Updates the token to pin this root certificate.
     pub fn follow(&mut self, root: Fingerprint) -> Result<(), Error> {
         if let Some(token) = self.token()? {
             self.token = Some(Token { root: Some(root), ..token }.reveal());
@@ -40,7 +40,7 @@ impl Context {
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contexts {
-    /// The one in use.
+    /// Name of the current context.
     #[serde(default)]
     pub current: Option<String>,
     #[serde(default)]
@@ -56,14 +56,14 @@ impl Contexts {
         self.contexts.iter().find(|context| context.name == name).ok_or_else(|| {
             let names: Vec<&str> = self.contexts.iter().map(|context| context.name.as_str()).collect();
             let others = match names[..] {
-                [] => "`efctl login URL` makes one".into(),
-                _ => format!("those that there are: {}", names.join(", ")),
+                [] => "`efctl login URL` creates one".into(),
+                _ => format!("existing contexts: {}", names.join(", ")),
             };
             Error::new(Code::NotFound, format!("there is no context `{name}`; {others}"))
         })
     }
 
-    /// Takes the place of the one with the same name, and is in use from now on.
+    /// Adds the context, replacing any with the same name, and makes it the current one.
     pub fn keep(&mut self, context: Context) {
         self.current = Some(context.name.clone());
         match self.contexts.iter_mut().find(|other| other.name == context.name) {
@@ -80,19 +80,19 @@ impl Contexts {
     }
 }
 
-/// The file.
+/// Path of the file that stores the contexts.
 #[derive(Clone, Debug)]
 pub struct Store(pub PathBuf);
 
 impl Store {
-    /// Below `$XDG_CONFIG_HOME`, or `~/.config`. None: there is neither.
+    /// The user's file under `$XDG_CONFIG_HOME` or `~/.config`. None if neither is defined.
     pub fn of_user() -> Option<Store> {
         let from = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
         let below = from("XDG_CONFIG_HOME").or_else(|| from("HOME").map(|home| home.join(".config")))?;
         Some(Store(below.join("edgeflow/contexts.json")))
     }
 
-    /// No file holds no contexts. One that others may read is refused: its tokens may be known to them.
+    /// Reads the contexts; a missing file means none. Rejects a file that other users can read, since its tokens may have leaked.
     pub fn read(&self) -> Result<Contexts, Error> {
         let path = self.0.display();
         let failed = |e: std::io::Error| Error::new(Code::Unavailable, format!("cannot read {path}: {e}"));
@@ -109,11 +109,11 @@ impl Store {
             ));
         }
         let text = std::io::read_to_string(file).map_err(failed)?;
-        // The parser's error tells the place and never the text.
-        serde_json::from_str(&text).map_err(|e| Error::corrupt(format!("{path} is no file of contexts: {e}")))
+        // The parser's error contains only the position, never the file's contents.
+        serde_json::from_str(&text).map_err(|e| Error::corrupt(format!("{path} is not a valid contexts file: {e}")))
     }
 
-    /// Other processes wait meanwhile. An error of `change` leaves it as it is.
+    /// Updates the file under a lock. If `change` fails, the file is left unchanged.
     pub fn change<T>(&self, change: impl FnOnce(&mut Contexts) -> Result<T, Error>) -> Result<T, Error> {
         let directory = self.0.parent().expect("the file is in a directory");
         let failed =
@@ -129,7 +129,7 @@ impl Store {
     }
 }
 
-/// A path as a shell takes it.
+/// Quotes a path for a shell.
 fn quoted(path: &Path) -> String {
     let text = path.display().to_string();
     let plain = |c: char| c.is_alphanumeric() || "/._-+".contains(c);
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn file_that_others_may_read_is_refused_with_the_command_that_mends_it() {
+    fn file_readable_by_others_is_refused_with_chmod_hint() {
         let home = tempfile::tempdir().expect("a temporary directory");
         let store = Store(home.path().join("it's/contexts.json"));
         let keep = |contexts: &mut Contexts| {

@@ -1,5 +1,5 @@
-//! A job in this process: the default of `efctl run`. The leader, the worker and its tasks are those of a cluster; the
-//! session between leader and worker is a channel, and the log lives as long as the process.
+//! Runs a job in this process, as `efctl run` does by default. Leader, worker and tasks are the same as in a cluster,
+//! but the session between leader and worker is a channel, and the leader's log is in memory.
 
 mod directories;
 #[cfg(feature = "small")]
@@ -51,46 +51,45 @@ use directories::Directories;
 use screen::Screen;
 use start::Start;
 
-/// How often the worker asks whether the leader leads before it dials all the same.
+/// How many times the worker checks that the leader is ready before it connects anyway.
 const TRIES: usize = 500;
-/// How many of these follow each other at once.
+/// How many of the first readiness checks only yield instead of sleeping.
 const TURNS: usize = 8;
 
-/// How often a view of the running job is shown.
+/// Interval between progress updates of the running job.
 const VIEW: Duration = Duration::from_millis(500);
 
 /// Where a run starts from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Resume {
-    /// The last completed checkpoint of the state directory, or empty if there is none.
+    /// The last completed checkpoint in the state directory, or empty state if there is none.
     Last,
-    /// This checkpoint.
+    /// The checkpoint at this path.
     From(String),
-    /// Empty, whatever the state directory holds.
+    /// Empty state, ignoring the checkpoints in the state directory.
     Fresh,
 }
 
 pub struct RunOptions {
     pub plan: Plan,
-    /// A directory or an object store's URL. None: checkpoints go to a temporary directory and are gone with the
-    /// process.
+    /// A directory or an object store's URL. None: checkpoints are written to a temporary directory that is deleted on exit.
     pub state_dir: Option<String>,
     pub resume: Resume,
     /// None: `SET 'worker.memory'`, or half of the machine's memory up to 4 GiB.
     pub memory_bytes: Option<u64>,
-    /// None: what EDGEFLOW_SECRETS_DIR names.
+    /// None: the directory in `EDGEFLOW_SECRETS_DIR`.
     pub secrets_dir: Option<PathBuf>,
-    /// Negative control of the tests.
+    /// Injects a bug for tests: sinks publish before the checkpoint has completed.
     pub commit_early: bool,
 }
 
-/// A look at the running job.
+/// A snapshot of the running job's metrics.
 #[derive(Clone, Debug, Default)]
 pub struct View {
     pub rows_in_per_second: u64,
     pub rows_out_per_second: u64,
     pub watermark_delay_ms: Option<u64>,
-    /// Epoch and age in ms.
+    /// Epoch of the last checkpoint, and its age in ms.
     pub last_checkpoint: Option<(u64, u64)>,
     pub resident_bytes: u64,
 }
@@ -100,12 +99,12 @@ pub struct Ended {
     pub summary: Summary,
 }
 
-/// Runs a job to its end, or to Ctrl-C. Err: it could not be started.
+/// Runs a job until it ends or Ctrl-C is pressed. Returns an error if the job could not be started.
 pub fn run(options: RunOptions, show: &mut dyn FnMut(&View)) -> Result<Ended, String> {
     run_served(options, None, "", show)
 }
 
-/// As [`run`]; meanwhile the process serves what a coordinator does. `sql`: the job's text, for those who ask for it.
+/// Like [`run`], and also serves the coordinator's API. `sql` is the job's SQL, which the API returns on request.
 pub fn run_served(
     options: RunOptions,
     listen: Option<Listen>,
@@ -115,7 +114,7 @@ pub fn run_served(
     run_at(options, listen.map(Ports::from), sql, show)
 }
 
-/// As [`run_served`].
+/// Like [`run_served`], but the HTTP address is optional.
 pub fn run_at(
     options: RunOptions,
     ports: Option<Ports>,
@@ -125,7 +124,7 @@ pub fn run_at(
     run_in(options, BTreeMap::new(), ports, sql, show)
 }
 
-/// As [`run_at`], at a place with these labels: options of tables may name them.
+/// Like [`run_at`], with site labels that table options may refer to.
 pub fn run_in(
     options: RunOptions,
     labels: BTreeMap<String, String>,
@@ -141,7 +140,7 @@ pub fn run_in(
     block_on(Builder::new_multi_thread().worker_threads(2), running)
 }
 
-/// As [`run_in`], for a program: it serves nothing, and may go on with the state of another version of its job.
+/// Like [`run_in`], for a standalone binary: serves no API, and may resume from the state of another version of the job.
 pub(crate) fn run_version(
     options: RunOptions,
     labels: BTreeMap<String, String>,
@@ -155,13 +154,13 @@ pub(crate) fn run_version(
 fn block_on(runtime: &mut Builder, running: impl Future<Output = Result<Ended, Error>>) -> Result<Ended, String> {
     let runtime = runtime.enable_all().build().map_err(|e| format!("cannot start the runtime: {e}"))?;
     let ended = runtime.block_on(running).map_err(|e| e.message);
-    // Uploads of an abandoned checkpoint may still be under way; nobody waits for them.
+    // Do not wait for uploads of an abandoned checkpoint that may still be in flight.
     runtime.shutdown_timeout(Duration::from_millis(200));
     ended
 }
 
-/// `serve` opens the ports of the leader, until the channel says that the run has ended.
-/// `seen`: where the worker shows the counters of its tasks.
+/// `serve` serves the leader's API until its channel signals the end of the run. `seen` is where the worker publishes
+/// the counters of its tasks.
 async fn run_async(
     options: RunOptions,
     labels: BTreeMap<String, String>,
@@ -171,7 +170,7 @@ async fn run_async(
     show: &mut dyn FnMut(&View),
 ) -> Result<Ended, Error> {
     let RunOptions { mut plan, state_dir, resume, memory_bytes, secrets_dir, commit_early } = options;
-    // First of all: a Ctrl-C while the job is being started is heard too.
+    // Install the signal handlers first, so that a Ctrl-C during startup is handled too.
     let (requests, requests_rx) = mpsc::channel(4);
     tokio::spawn(interrupts(requests).map_err(Error::invalid)?);
     let clock = Arc::new(Clock::new());
@@ -231,7 +230,7 @@ async fn run_async(
     };
     let (leave, left) = oneshot::channel::<()>();
     let working = tokio::spawn(async move {
-        // An error is that the run has ended.
+        // A closed channel also means that the run has ended.
         worker.run(&mut || {}, async { drop(left.await) }).await
     });
     #[expect(clippy::disallowed_methods, reason = "elapsed time for the person who runs the job")]
@@ -242,7 +241,7 @@ async fn run_async(
     drop(leave);
     match working.await {
         Ok(Ok(0)) => {}
-        Ok(Ok(_)) => tracing::warn!("some tasks do not leave; they end with the process"),
+        Ok(Ok(_)) => tracing::warn!("some tasks do not stop; they end with the process"),
         Ok(Err(error)) => tracing::warn!(%error, "the worker has failed"),
         Err(error) => tracing::warn!(%error, "the worker has failed"),
     }
@@ -262,7 +261,7 @@ async fn run_async(
     Ok(Ended { summary })
 }
 
-/// A worker that the job has to itself.
+/// The registration message of a worker that runs only this job.
 fn identity(plan: &Plan, boot: u64, memory_bytes: u64) -> Hello {
     let tasks = plan.tasks();
     let widest = |region| tasks.in_region(region).map(|task| task.parallelism).max().unwrap_or(0);
@@ -281,7 +280,7 @@ fn identity(plan: &Plan, boot: u64, memory_bytes: u64) -> Hello {
     }
 }
 
-/// The job, as the person who runs it deals with it.
+/// The running job, with the channels to watch and stop it.
 struct Running {
     id: JobId,
     handle: leader::Handle,
@@ -292,7 +291,7 @@ struct Running {
 }
 
 impl Running {
-    /// Until it has ended, or is stopped; `look` is called now and then.
+    /// Waits until the job has ended or is stopped, calling `look` periodically.
     async fn watch(&mut self, look: &mut dyn FnMut(&Progress)) -> Outcome {
         let mut tick = tokio::time::interval(VIEW);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -307,9 +306,9 @@ impl Running {
             }
             if waits != now.waits {
                 match now.waits.as_str() {
-                    "" if now.state == Some(JobState::Running) => tell_meanwhile("the job goes on"),
+                    "" if now.state == Some(JobState::Running) => tell_meanwhile("the job has resumed"),
                     "" => {}
-                    reason => tell_meanwhile(format_args!("the job stands still: {reason}")),
+                    reason => tell_meanwhile(format_args!("the job is stalled: {reason}")),
                 }
                 waits.clone_from(&now.waits);
             }
@@ -318,14 +317,14 @@ impl Running {
             }
             if self.last.is_to_be_asked_for(&now) {
                 let request = JobRequest { job: self.id.0.clone() };
-                // An error is that the job has stopped running just now: it is asked for again when it runs.
+                // An error means that the job has just stopped running; the request is repeated once it runs again.
                 if self.handle.call(leader::Request::Suspend(request)).await.is_ok() {
                     self.last.asked = Some(now.failed);
                 }
             }
             tokio::select! {
                 changed = self.progress.changed() => if changed.is_err() {
-                    return Outcome::Failed("the leader has gone".into());
+                    return Outcome::Failed("the leader has stopped".into());
                 },
                 Some(request) = self.requests.recv() => match request {
                     Request::StopWithCheckpoint => self.last.wanted = true,
@@ -337,16 +336,16 @@ impl Running {
     }
 }
 
-/// The way of a worker in this process to the leader.
+/// Connects a worker in this process to the leader.
 pub fn here(handle: leader::Handle) -> Coordinator {
     let (connections, mut sessions) = mpsc::channel::<Connection>(1);
     tokio::spawn(async move {
-        // A leader that has just started takes nobody yet.
+        // A leader that has just started does not accept workers yet.
         for attempt in 0..TRIES {
             if handle.call(leader::Request::Cluster).await.is_ok() {
                 break;
             }
-            // A leader whose log is in memory needs only a few turns.
+            // A leader with an in-memory log is ready after a few yields.
             match attempt < TURNS {
                 true => tokio::task::yield_now().await,
                 false => tokio::time::sleep(Duration::from_millis(2)).await,
@@ -361,7 +360,7 @@ pub fn here(handle: leader::Handle) -> Coordinator {
 }
 
 async fn until(mut stopped: watch::Receiver<bool>) {
-    // An error is that the run has ended.
+    // A closed channel also means that the run has ended.
     let _ = stopped.wait_for(|stopped| *stopped).await;
 }
 
@@ -369,30 +368,30 @@ async fn until(mut stopped: watch::Receiver<bool>) {
 enum Outcome {
     /// All inputs ended and everything is published.
     Finished,
-    /// On request. Err: without a last checkpoint, for this reason.
+    /// Stopped on request. `Err` holds the reason why there is no final checkpoint.
     Stopped(Result<(), String>),
     Failed(String),
 }
 
-/// What people ask of a running job.
+/// A user's request to stop the running job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Request {
-    /// Take a last checkpoint, then leave: what Ctrl-C means. The job can be resumed from it.
+    /// Take a final checkpoint, from which the job can be resumed, then exit. Sent on the first Ctrl-C.
     StopWithCheckpoint,
-    /// Leave at once.
+    /// Exit immediately.
     Cancel,
 }
 
-/// The last checkpoint of a job that is to stop and may be resumed.
+/// Tracks the final checkpoint of a job that is being stopped.
 #[derive(Default)]
 struct Last {
     wanted: bool,
-    /// How many checkpoints had failed when it was asked for.
+    /// The number of failed checkpoints when the final one was requested. None before the request.
     asked: Option<u64>,
 }
 
 impl Last {
-    /// A checkpoint waits for the job to run.
+    /// Whether to request the final checkpoint now. This is possible only while the job is running.
     fn is_to_be_asked_for(&self, now: &Progress) -> bool {
         self.wanted && self.asked.is_none() && now.state == Some(JobState::Running)
     }
@@ -414,14 +413,14 @@ impl Last {
     }
 }
 
-/// The first Ctrl-C (SIGTERM, or a terminal that is closed) asks for a last checkpoint, the second leaves at once. The
-/// handlers are in place when this returns.
+/// The first Ctrl-C, SIGTERM or SIGHUP requests a final checkpoint; the second exits immediately. The signal handlers
+/// are installed when this returns.
 fn interrupts(requests: mpsc::Sender<Request>) -> Result<impl Future<Output = ()>, String> {
     let handler = |kind| signal(kind).map_err(|e| format!("cannot handle signals: {e}"));
     let (mut interrupt, mut terminate) = (handler(SignalKind::interrupt())?, handler(SignalKind::terminate())?);
-    // `nohup` means it: the job outlives its terminal.
+    // If SIGHUP is ignored, as under `nohup`, the job outlives its terminal.
     let mut hangup = if resources::ignores(libc::SIGHUP) { None } else { Some(handler(SignalKind::hangup())?) };
-    // With a handler a file that may grow no further is an error of the write, and not the end of the process.
+    // With a SIGXFSZ handler, exceeding the file size limit fails the write instead of killing the process.
     drop(handler(SignalKind::from_raw(libc::SIGXFSZ))?);
     Ok(async move {
         let mut request = Request::StopWithCheckpoint;

@@ -1,6 +1,7 @@
-//! EdgeFlow's client library: run a SQL file in this process (feature `embedded`), watch it, sum it up; talk to a
-//! cluster ([`remote`]), keep logins ([`contexts`]), show what is in it ([`show`]), and start a small one on this machine
-//! ([`local_cluster`]). `program` is a job as a file of its own, `service` a process with a data directory.
+//! EdgeFlow's client library. It can run, watch and summarize a SQL job in this process (feature `embedded`), call a
+//! cluster ([`remote`]), store logins ([`contexts`]), format cluster resources ([`show`]), and start a small local
+//! cluster ([`local_cluster`]). `program` implements standalone binaries, and `service` a long-running process with a
+//! data directory.
 
 pub mod cli;
 pub mod contexts;

@@ -1,8 +1,8 @@
-//! A cluster on this machine: one `ef-coordinator` and some `ef-worker` processes, on loopback ports, with everything
-//! they write below one directory. For trying things out, for development and for tests.
+//! A cluster on this machine for experiments, development and tests: one `ef-coordinator` and some `ef-worker`
+//! processes on loopback ports, with all their files in one directory.
 //!
-//! No process outlives the value, nor the process that holds it, however that ends. A process that dies is reported,
-//! not started again: whoever tries out what happens when a worker is killed wants to see just that.
+//! No process outlives the [`Cluster`] or the process that owns it, however that ends. A process that dies is reported
+//! but not restarted, so that users can observe what happens when a worker is killed.
 
 mod process;
 #[cfg(test)]
@@ -19,42 +19,42 @@ use std::time::Duration;
 
 /// How long processes may take to be ready; the first start of a worker on a busy machine takes seconds.
 const START_LIMIT: Duration = Duration::from_secs(60);
-/// How long processes may take to end when asked to.
+/// How long processes may take to exit after SIGTERM.
 const END_LIMIT: Duration = Duration::from_secs(5);
-/// How often to look.
+/// Interval at which the processes are polled.
 const LOOK: Duration = Duration::from_millis(20);
 
 pub struct Options {
-    /// Where `ef-coordinator` and `ef-worker` are.
+    /// The directory that contains `ef-coordinator` and `ef-worker`.
     pub binaries: PathBuf,
     pub workers: usize,
     pub slots: u32,
-    /// Of all workers together.
+    /// Total memory of all workers.
     pub memory_bytes: u64,
-    /// 0: a free one.
+    /// The coordinator's port; 0 picks a free port.
     pub port: u16,
     /// None: a temporary directory, which is removed at the end.
     pub data_dir: Option<PathBuf>,
-    /// Tier and site of the workers, in turn; empty: `cloud`.
+    /// Tiers and sites, assigned to the workers round-robin. If empty, all workers are in `cloud`.
     pub tiers: Vec<(String, Option<String>)>,
 }
 
 pub struct Cluster {
-    /// The coordinator first. Before the directories, so that it goes before them.
+    /// The coordinator, then the workers. Declared before the directories, so that it is dropped first.
     processes: Vec<Process>,
     pub url: String,
-    /// Of the web interface and the metrics.
+    /// URL of the web UI and the metrics.
     pub http: String,
     pub data_dir: PathBuf,
     _temporary: Option<tempfile::TempDir>,
     _lock: Lock,
 }
 
-/// A process that has ended by itself.
+/// A process that has exited unexpectedly.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Death {
     pub is_coordinator: bool,
-    /// What ended, how, and the last lines that it wrote to its log.
+    /// Names the process and its exit status, with the last lines of its log.
     pub report: String,
 }
 
@@ -85,7 +85,7 @@ impl Cluster {
         let logs = data_dir.join("logs");
 
         let text = |path: &Path| path.display().to_string();
-        // Beside the API's port, so that it can be guessed, unless that is taken.
+        // Use the port after the API's port for HTTP if it is free, so that it is easy to guess.
         let beside = options.port.checked_add(1).filter(|port| options.port > 0 && check_port(*port).is_ok());
         let http = beside.unwrap_or(0);
         let args = [
@@ -98,7 +98,7 @@ impl Cluster {
         let ready = first.ready(START_LIMIT).await?;
         let address = |key: &str| {
             let found = ready.get(key).map(|address| format!("http://{address}"));
-            found.ok_or_else(|| format!("the coordinator is ready, but did not say its address for {key}"))
+            found.ok_or_else(|| format!("the coordinator is ready, but did not report its address for {key}"))
         };
         let (url, http) = (address("grpc")?, address("http")?);
         let mut processes = vec![first];
@@ -141,12 +141,12 @@ impl Cluster {
         deaths
     }
 
-    /// Name and process id of all, the coordinator first.
+    /// The name and id of each process, starting with the coordinator.
     pub fn processes(&self) -> Vec<(String, u32)> {
         self.processes.iter().map(|process| (process.name.clone(), process.id())).collect()
     }
 
-    /// Asks all processes to end, and ends those that have not after a while.
+    /// Sends SIGTERM to all processes, and kills those that have not exited after a timeout.
     pub async fn stop(mut self) {
         for process in &mut self.processes {
             process.terminate();
@@ -156,12 +156,12 @@ impl Cluster {
                 tokio::time::sleep(LOOK).await;
             }
         };
-        // What remains is killed as the value goes.
+        // Remaining processes are killed on drop.
         let _ = tokio::time::timeout(END_LIMIT, all_ended).await;
     }
 }
 
-/// The coordinator must know the workers, too: what is submitted now finds them.
+/// Waits until the coordinator lists the workers as ready, so that a job submitted next can be scheduled on them.
 async fn workers_ready(url: &str, ids: &[String]) -> Result<(), String> {
     let client = Client::connect(url, false).map_err(|e| e.message)?;
     let looked = client.until(Some(START_LIMIT), async |client| {
@@ -178,7 +178,7 @@ async fn workers_ready(url: &str, ids: &[String]) -> Result<(), String> {
     }
 }
 
-/// Says clearly what a coordinator's own complaint about its port would hide in a log.
+/// Checks the port up front, because the coordinator's own error would only appear in its log.
 fn check_port(port: u16) -> Result<(), String> {
     match std::net::TcpListener::bind(("127.0.0.1", port)) {
         Ok(_) => Ok(()),
@@ -188,7 +188,7 @@ fn check_port(port: u16) -> Result<(), String> {
     }
 }
 
-/// Two clusters in one directory would take each other's state and logs.
+/// Locks the directory: two clusters in it would overwrite each other's state and logs.
 fn lock(data_dir: &Path) -> Result<Lock, String> {
     let lock = Lock::take(&data_dir.join(".edgeflow-cluster-lock"));
     let lock = lock.map_err(|e| format!("cannot write to {}: {e}", data_dir.display()))?;

@@ -1,9 +1,9 @@
-//! The library that programs use a cluster by: [`Client`] has one method for each call of the coordinator's API, streams
-//! that outlive a lost connection, and waits with a limit. `efctl` is written on it.
+//! The client library for a cluster. [`Client`] has one method per call of the coordinator's API, streams that survive
+//! a lost connection, and waits with a time limit. `efctl` is built on it.
 //!
-//! With several coordinators the one that answered last is asked first. A call that only reads is made again when the
-//! connection breaks; one that changes something is made again only where it is certain that nobody has received it.
-//! That is told in the error otherwise, because only the caller can find out.
+//! With several coordinators, the one that answered last is tried first. A read-only call is retried when the
+//! connection breaks. A mutating call is retried only if it was certainly not received; otherwise the error states that
+//! the outcome is unknown, because only the caller can find out.
 
 mod address;
 mod fault;
@@ -42,31 +42,31 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Response, Status};
 
-/// Where `efctl` looks for a coordinator unless it is told.
+/// The coordinator URL that `efctl` uses by default.
 pub const URL_DEFAULT: &str = "http://127.0.0.1:7070";
 
-/// Names of the states that a job does not leave.
+/// Names of the terminal job states.
 pub const ENDED: [&str; 3] = [JobState::Finished.name(), JobState::Cancelled.name(), JobState::Failed.name()];
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// A connection on which nothing has come back for this long is dead: pulled cables send no farewell.
+/// A connection that is silent for this long is considered dead: a broken network link does not close it.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
-/// How long to wait for coordinators that are there, but none of which leads, to elect one.
+/// How long to wait for an election when coordinators are reachable but none is the leader.
 const ELECTION: Duration = Duration::from_secs(15);
-/// Descriptions hold a job's plan and SQL, lists hold a cluster's jobs.
+/// Large, because a description contains a job's plan and SQL, and a list contains all jobs of a cluster.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// Whether a call may be made again if nobody knows how far it came.
+/// Whether a call only reads, and so may be retried when its outcome is unknown.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Read,
     Change,
 }
 
-/// A cluster's coordinators. Cheap to clone; clones share the connections.
+/// A client for a cluster's coordinators. Cheap to clone; clones share the connections.
 #[derive(Clone)]
 pub struct Client {
     peers: Arc<[Peer]>,
@@ -89,7 +89,7 @@ fn access(connection: Connection) -> AccessClient<Connection> {
     AccessClient::new(connection).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// The same coordinators with scheme and port. Those with `https` ask for a login.
+/// Normalizes coordinator addresses to URLs with scheme and port. Those with `https` require a login.
 pub fn urls(text: &str, insecure: bool) -> Result<String, Error> {
     Ok(joined(Address::parse_all(text, insecure, &Path::exists)?.iter()))
 }
@@ -98,23 +98,23 @@ fn joined(items: impl Iterator<Item: ToString>) -> String {
     items.map(|item| item.to_string()).collect::<Vec<_>>().join(",")
 }
 
-/// The next pause between two looks at the same thing.
+/// The next backoff delay when polling or retrying.
 fn longer(pause: Duration) -> Duration {
     (pause * 3 / 2).min(PAUSE_MAX)
 }
 
 impl Client {
-    /// As [`Client::open`], without a login.
+    /// Like [`Client::open`], without a login.
     pub fn connect(urls: &str, insecure: bool) -> Result<Client, Error> {
         Client::open(urls, Options { insecure, ..Options::default() })
     }
 
-    /// `urls` are one or several of `https://HOST:PORT`, comma-separated, or a path: that of a data directory on this machine,
-    /// whose owner needs no login. Connections are made when they are first used, so the error is one of the arguments. Must
-    /// be called within a tokio runtime.
+    /// `urls` is a comma-separated list of `https://HOST:PORT`, or the path of a local data directory, whose owner
+    /// needs no login. Connections are opened lazily, so an error means invalid arguments. Must be called within a
+    /// tokio runtime.
     ///
-    /// Plain http to another machine is refused unless `insecure`: whoever is on the way could read and change
-    /// everything.
+    /// Plain HTTP to another machine is refused unless `insecure` is set, because the traffic could be read and altered
+    /// in transit.
     pub fn open(urls: &str, options: Options) -> Result<Client, Error> {
         let (peers, known) = peer::peers(urls, options)?;
         Ok(Client { peers: peers.into(), known, current: Arc::new(AtomicUsize::new(0)) })
@@ -125,14 +125,14 @@ impl Client {
         joined(self.peers.iter().map(|peer| &peer.url))
     }
 
-    /// `HOST:PORT` of each, for another machine. None: they are known by names that only this machine has.
+    /// The `HOST:PORT` of each coordinator, for use on another machine. None if an address is valid only on this machine.
     pub fn for_others(&self) -> Option<String> {
         let hosts: Option<Vec<String>> = self.peers.iter().map(|peer| peer.address.for_others()).collect();
         hosts.map(|hosts| joined(hosts.iter()))
     }
 
-    /// The root that has taken the place of the one that the token names, once a call has shown it: the token is to name
-    /// this one before the old root is dropped.
+    /// The root certificate that has replaced the one pinned by the token, once a call has revealed it. The token must
+    /// be updated before the old root is dropped.
     pub fn newer_root(&self) -> Option<Fingerprint> {
         self.known.newer_root()
     }
@@ -143,7 +143,7 @@ impl Client {
     {
         let deadline = Instant::now() + ELECTION;
         let mut pause = PAUSE_MIN;
-        // A connection may have gone stale since the last call; the first call to notice is made once more.
+        // A connection may have gone stale since the last call, so a read is retried once.
         let mut once_more = kind == Kind::Read;
         loop {
             let first = self.current.load(Ordering::Relaxed);
@@ -188,7 +188,7 @@ impl Client {
     }
 }
 
-/// One method for each call that has one answer.
+/// Generates one method for each unary call.
 macro_rules! calls {
     ($service:ident: $($(#[$doc:meta])* $kind:ident $name:ident($request:ty) -> $response:ty;)*) => {
         impl Client {
@@ -205,7 +205,7 @@ macro_rules! calls {
 }
 
 calls! { control:
-    /// Without `dry_run` the job is made and runs as soon as there are slots for it.
+    /// Unless `dry_run` is set, creates the job, which runs as soon as there are slots for it.
     Change submit(SubmitRequest) -> SubmitResponse;
     Read explain(ExplainRequest) -> ExplainResponse;
     Read list_jobs(ListJobsRequest) -> ListJobsResponse;
@@ -216,7 +216,7 @@ calls! { control:
     Change trigger_checkpoint(TriggerCheckpointRequest) -> TriggerCheckpointResponse;
     Read list_checkpoints(JobRequest) -> ListCheckpointsResponse;
     Read describe_checkpoint(CheckpointRequest) -> StateDescription;
-    /// Answers at once; [`Client::wait_savepoint`] waits for it to be there.
+    /// Returns immediately; use [`Client::wait_savepoint`] to wait for completion.
     Change create_savepoint(CreateSavepointRequest) -> Savepoint;
     Read get_savepoint(SavepointRequest) -> Savepoint;
     Read list_savepoints(ListSavepointsRequest) -> ListSavepointsResponse;
@@ -228,12 +228,12 @@ calls! { control:
     Change drain_worker(DrainWorkerRequest) -> DrainWorkerResponse;
     Read cluster(ClusterRequest) -> ClusterResponse;
     Read list_sites(ListSitesRequest) -> ListSitesResponse;
-    /// Answers with what was known of the site.
+    /// Returns the last known state of the site.
     Change delete_site(DeleteSiteRequest) -> Site;
 }
 
 calls! { insight:
-    /// What needs attention in the cluster or in one job, and what mends it.
+    /// Returns what needs attention in the cluster or in one job, and how to fix it.
     Read why(WhyRequest) -> Findings;
 }
 
@@ -242,19 +242,19 @@ calls! { models:
     Read describe_model(ModelRequest) -> ModelDescription;
     Read get_version(VersionRequest) -> ModelVersion;
     Read history(HistoryRequest) -> HistoryResponse;
-    /// Answers when the registry has the change; jobs switch after that.
+    /// Returns once the registry has stored the change; jobs switch afterwards.
     Change change_model(ChangeModelRequest) -> ModelChange;
 }
 
 calls! { access:
     Read who_am_i(access::WhoAmIRequest) -> access::Caller;
-    /// The answer holds the token's secret, which cannot be asked for again.
+    /// The response contains the token's secret, which cannot be retrieved again.
     Change create_token(access::CreateTokenRequest) -> access::CreateTokenResponse;
     Read list_tokens(access::ListTokensRequest) -> access::ListTokensResponse;
     Change revoke_token(access::RevokeTokenRequest) -> access::Token;
     Read list_members(access::ListMembersRequest) -> access::ListMembersResponse;
     Change revoke_member(access::RevokeMemberRequest) -> access::Member;
     Read describe_authority(access::DescribeAuthorityRequest) -> access::Authority;
-    /// Begins to replace the root, or drops the old one when no member waits for that.
+    /// Starts replacing the root certificate, or drops the old one once all members have renewed.
     Change replace_root(access::ReplaceRootRequest) -> access::Authority;
 }

@@ -1,4 +1,4 @@
-//! How the cluster's things look to a person: tables and descriptions, YAML, ages and sizes. Pure.
+//! Formats cluster resources for users: tables, descriptions, YAML, ages and sizes. No I/O.
 
 pub mod access;
 pub mod counters;

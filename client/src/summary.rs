@@ -1,4 +1,4 @@
-//! What a run did, for `--summary-json` and for the table at its end.
+//! The summary of a run, for `--summary-json` and the table printed at its end.
 
 use crate::show::counters::{amount, shown};
 use ef_proto::counters::{Counter, Counts, Kind};
@@ -17,18 +17,18 @@ pub struct Summary {
     pub sinks: Vec<Table>,
     /// Rows that came too late for every window, per operator that saw any.
     pub late: Vec<Late>,
-    /// Each counter of the table that people are told of, under its name, and the times of the tasks.
+    /// All user-facing counters and the task times, by name.
     #[serde(flatten)]
     pub counts: Figures,
-    /// The first field that could not be read.
+    /// The first field that could not be decoded.
     pub failed_field: Option<String>,
-    /// The first time that was too far ahead to move event time (`'watermark.max-ahead'`).
+    /// The first timestamp that was too far ahead to advance event time (`'watermark.max-ahead'`).
     pub ahead_time: Option<String>,
     pub elapsed_seconds: f64,
     pub cpu_seconds: f64,
     pub peak_rss_bytes: u64,
     pub checkpoints: Checkpoints,
-    /// Counters that programs read by these names. They are those of `counts`.
+    /// Copies of values in `counts`, for applications that read them by these field names.
     #[serde(skip)]
     pub late_rows: u64,
     #[serde(skip)]
@@ -56,7 +56,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Sets the counters, also those with a field of their own.
+    /// Sets `counts` and the fields that duplicate its values.
     pub(crate) fn count(&mut self, counts: Counts) {
         self.late_rows = counts[Counter::LateRows];
         self.null_time_rows = counts[Counter::NullTimeRows];
@@ -74,11 +74,11 @@ impl Summary {
     }
 }
 
-/// Written with a field for each counter, also for those that are 0.
+/// Counter values, serialized with one field per counter, including those that are 0.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Figures(pub Counts);
 
-/// Fields that were there before the table of counters, under another name.
+/// Older field names of counters, which are still written for compatibility.
 const OLD_NAMES: [(Counter, &str); 2] = [(Counter::BadRows, "failed_rows"), (Counter::LostRows, "lost_messages")];
 
 impl Serialize for Figures {
@@ -111,7 +111,7 @@ pub struct Checkpoints {
     pub last_bytes: u64,
 }
 
-/// `12.3 M`, `4.5 k`, `17`.
+/// Formats a count, such as `12.3 M`, `4.5 k` or `17`.
 pub fn count(n: u64) -> String {
     match n {
         0..10_000 => n.to_string(),
@@ -120,7 +120,7 @@ pub fn count(n: u64) -> String {
     }
 }
 
-/// `12.3 MB`.
+/// Formats a size, such as `12.3 MB`.
 pub fn bytes(n: u64) -> String {
     match n {
         0..10_000 => format!("{n} B"),

@@ -1,9 +1,9 @@
-//! The terminal that somebody sits at.
+//! Terminal size and hidden input.
 
 use crate::output;
 use std::io::{IsTerminal, Write, stderr, stdin};
 
-/// Columns and rows of the terminal that stdout goes to; None if it goes elsewhere.
+/// Columns and rows of the terminal; None if stdout is not a terminal.
 pub fn size() -> Option<(usize, usize)> {
     // SAFETY: the call fills the struct it is given, for which all-zero is a valid value.
     let (result, size) = unsafe {
@@ -13,16 +13,16 @@ pub fn size() -> Option<(usize, usize)> {
     (result == 0 && size.ws_col > 0 && size.ws_row > 0).then(|| (size.ws_col.into(), size.ws_row.into()))
 }
 
-/// While it lives, the terminal does not show what is typed.
+/// Guard that turns off terminal echo until it is dropped.
 pub struct Hidden(libc::termios);
 
 impl Hidden {
-    /// Prompts on stderr. None: standard input is no terminal.
+    /// Turns off echo and prompts on stderr. Returns None if standard input is not a terminal.
     pub fn start(prompt: &str) -> Option<Hidden> {
         if !stdin().is_terminal() {
             return None;
         }
-        // SAFETY: as above; the call only fails for what is no terminal.
+        // SAFETY: as above; the call fails only if stdin is not a terminal.
         let (result, before) = unsafe {
             let mut before: libc::termios = std::mem::zeroed();
             (libc::tcgetattr(libc::STDIN_FILENO, &mut before), before)
@@ -41,12 +41,12 @@ impl Hidden {
 impl Drop for Hidden {
     fn drop(&mut self) {
         set(&self.0);
-        // The line's end was not shown either.
+        // The user's newline was not echoed either, so print one.
         output::tell("");
     }
 }
 
 fn set(settings: &libc::termios) {
-    // SAFETY: the settings are those that the terminal gave, but for one bit.
+    // SAFETY: the settings were read from the terminal, and only one bit was changed.
     unsafe { libc::tcsetattr(libc::STDIN_FILENO, libc::TCSAFLUSH, settings) };
 }

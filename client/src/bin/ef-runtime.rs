@@ -4,13 +4,14 @@ use ef_client::cli::exit::Exit;
 use ef_client::program;
 use std::process::ExitCode;
 
-/// Freed memory stays with the process up to this size. A batch is a few large buffers that live for a millisecond, and glibc
-/// would give each back to the kernel and take it again. mimalloc, which `efctl` has for that, needs megabytes for each thread.
+/// The allocator retains freed memory up to this size. A batch is a few large buffers that live for a millisecond, and
+/// glibc would return each to the kernel and request it again. mimalloc, which `efctl` uses instead, needs megabytes
+/// per thread.
 #[cfg(target_env = "gnu")]
 const KEPT_BYTES: libc::c_int = 4 << 20;
 
 fn main() -> ExitCode {
-    // All threads share one heap: each further one would keep its own peak.
+    // Use one malloc arena for all threads: each additional arena would retain its own peak memory.
     #[cfg(target_env = "gnu")]
     for (setting, value) in
         [(libc::M_MMAP_THRESHOLD, KEPT_BYTES), (libc::M_TRIM_THRESHOLD, KEPT_BYTES), (libc::M_ARENA_MAX, 1)]
@@ -19,8 +20,8 @@ fn main() -> ExitCode {
         unsafe { libc::mallopt(setting, value) };
     }
     program::main().unwrap_or_else(|| {
-        let message = "this file has a runtime and no job: `efctl build job.sql -o PROGRAM` adds one. A program loses its job when \
-                       it is stripped, or copied in part";
+        let message = "this file has a runtime and no job: `efctl build job.sql -o PROGRAM` adds one. A standalone binary \
+         loses its job when it is stripped or only partly copied";
         Exit::Usage(message.into()).report()
     })
 }

@@ -1,5 +1,5 @@
-//! What a command ends with, as scripts see it: 0 done, 1 failed, 2 usage or SQL error, 3 what was asked for does not
-//! exist, 4 it still goes on after the time limit, 130 stopped by Ctrl-C.
+//! Outcomes of a command and their exit codes: 0 done, 1 failed, 2 usage or SQL error, 3 not found, 4 still in progress
+//! after the time limit, 130 interrupted by Ctrl-C.
 
 use crate::remote::{SOCKET, URL_DEFAULT};
 use crate::{output, remote};
@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// The data directory of a coordinator that is a service of the machine.
+/// The data directory of a coordinator that runs as a system service.
 const DATA_DIR: &str = "/var/lib/edgeflow/coordinator";
 
 #[derive(Debug, PartialEq, Eq)]
@@ -56,8 +56,7 @@ impl Exit {
     }
 }
 
-/// The socket of the coordinator of this machine, if nothing that was understood answered at the usual address, and the
-/// caller may open it.
+/// The Unix socket of the local coordinator, if the request to the default address failed and the caller may open the socket.
 fn local_socket(message: &str, data_dir: &Path) -> Option<PathBuf> {
     let nothing_there = message.contains(&format!("{URL_DEFAULT}: "));
     Some(data_dir.join(SOCKET)).filter(|path| nothing_there && UnixStream::connect(path).is_ok())

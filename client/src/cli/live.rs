@@ -1,10 +1,10 @@
-//! The live line on a terminal: rows per second in and out, watermark delay, last checkpoint, memory.
+//! The live status line on a terminal: rows per second in and out, watermark delay, last checkpoint, memory.
 
 use crate::embedded::View;
 use crate::summary::{bytes, count};
 use std::io::{IsTerminal, Write};
 
-/// Runs a job with the line, if that is wanted and standard error is a terminal.
+/// Runs a job, showing the status line if `wanted` is true and standard error is a terminal.
 pub fn shown<T>(wanted: bool, run: impl FnOnce(&mut dyn FnMut(&View)) -> T) -> T {
     if !wanted || !std::io::stderr().is_terminal() {
         return run(&mut |_| {});
@@ -23,7 +23,7 @@ fn show(view: &View) {
         Some((epoch, age_ms)) => format!("{epoch} ({:.0} s ago)", age_ms as f64 / 1e3),
         None => "-".into(),
     };
-    // A terminal that is gone is no reason to stop the job.
+    // Ignore write errors: a closed terminal must not stop the job.
     let _ = write!(
         std::io::stderr(),
         "\r\x1b[Kin {}/s  out {}/s  watermark {delay} behind  checkpoint {checkpoint}  memory {}",

@@ -1,4 +1,4 @@
-//! What `efctl` and the programs that it builds share on the command line.
+//! Command-line code shared by `efctl` and the standalone binaries that it builds.
 
 pub mod exit;
 #[cfg(feature = "runtime")]

@@ -1,4 +1,4 @@
-//! The flags of a job that runs in this process, and what is said at its end.
+//! The flags of a job that runs in this process, and the summary printed at its end.
 
 use super::exit::Exit;
 use crate::embedded::{Ended, Resume, RunOptions};
@@ -13,7 +13,7 @@ use std::path::PathBuf;
 
 #[derive(clap::Args)]
 pub struct Flags {
-    /// Keep checkpoints here (a directory or s3://, gs://, az://, abfs://) and resume from the last one
+    /// Store checkpoints here (a directory or s3://, gs://, az://, abfs://) and resume from the last one
     #[arg(long, value_name = "DIR|URL")]
     pub state_dir: Option<String>,
     /// Start from this checkpoint instead of the last one
@@ -22,27 +22,28 @@ pub struct Flags {
     /// Ignore the checkpoints in the state directory and start empty
     #[arg(long)]
     pub fresh: bool,
-    /// The registry of models (default: the state directory)
+    /// Location of the model registry (default: the state directory)
     #[arg(long, value_name = "DIR|URL")]
     pub registry: Option<String>,
-    /// Write what the run did to this file as JSON
+    /// Write a summary of the run to this file as JSON
     #[arg(long, value_name = "FILE")]
     pub summary_json: Option<PathBuf>,
-    /// Memory for state, as in 256mb or 50% (default: SET 'worker.memory', or half of the machine, 4 GiB at most)
+    /// Memory for state, such as 256mb or 50% (default: SET 'worker.memory', or half of the machine's memory, at most 4 GiB)
     #[arg(long, value_name = "SIZE")]
     pub memory: Option<String>,
-    /// Where connectors find secrets, one a file (default: EDGEFLOW_SECRETS_DIR); then in variables EDGEFLOW_SECRET_<NAME>
+    /// Directory with one file per connector secret (default: EDGEFLOW_SECRETS_DIR); the variables
+    /// EDGEFLOW_SECRET_<NAME> are the fallback
     #[arg(long, value_name = "DIR")]
     pub secrets_dir: Option<PathBuf>,
     #[command(flatten)]
     pub labels: Labels,
-    /// No live line and no summary table
+    /// Do not show the live status line or the summary table
     #[arg(short, long)]
     pub quiet: bool,
 }
 
 impl Flags {
-    /// The options of the run, and the labels of its place.
+    /// Returns the run options and the labels given on the command line.
     pub fn options(&self, mut plan: Plan) -> Result<(RunOptions, BTreeMap<String, String>), Exit> {
         plan.config.extend(self.registry.clone().map(|registry| (ef_proto::model::REGISTRY.into(), registry)));
         let machine_bytes = resources::machine_memory_bytes();

@@ -6,16 +6,16 @@ use ef_store::{Location, Lock, Root};
 use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
 
-/// Names of work directories in a state directory. Hidden and ours: what is named so and left over is removed.
+/// Prefix of the hidden work directories in a state directory. Leftover directories with this prefix are deleted.
 const WORK_PREFIX: &str = ".edgeflow-work-";
 
-/// Directories of one run; temporary ones go with the value.
+/// The directories of one run. Temporary ones are deleted on drop.
 pub struct Directories {
     pub state: Location,
-    /// The state goes with the process.
+    /// Whether the state is deleted when the process exits.
     pub is_temporary: bool,
     pub work: PathBuf,
-    /// What connectors keep from one run to the next; beside the checkpoints, if these are in a directory.
+    /// Directory for connector data that persists between runs. Exists only if the checkpoints are in a local directory.
     pub durable: Option<PathBuf>,
     _temporary: tempfile::TempDir,
     /// Held while this process uses the state directory.
@@ -26,7 +26,7 @@ impl Directories {
     pub fn open(state_dir: Option<&str>) -> Result<Directories, String> {
         let temporary = |e: std::io::Error| format!("cannot make a temporary directory: {e}");
         match state_dir.map(Location::parse).transpose().map_err(|e| e.message)? {
-            // Live databases lie beside the checkpoints, so that snapshots and restores are on one disk.
+            // Working databases are next to the checkpoints, so that snapshots and restores stay on one disk.
             Some(Location::Directory(state)) => {
                 let shown = state.display();
                 ef_store::create_directory(&state)
@@ -61,7 +61,7 @@ impl Directories {
     }
 }
 
-/// One process uses a state directory, also before it holds a job.
+/// Locks the state directory, so that only one process uses it, even before it contains a job.
 fn lock(state: &Path) -> Result<Lock, String> {
     let path = state.join(".edgeflow-lock");
     let lock = Lock::take_at_start(&path)
@@ -71,13 +71,13 @@ fn lock(state: &Path) -> Result<Lock, String> {
     })
 }
 
-/// A number that tells this process from all others: the standard library's hasher has random keys in each.
+/// A random id of this process. The standard library's hasher is seeded randomly in each process.
 pub fn nonce() -> u64 {
     RandomState::new().hash_one(std::process::id())
 }
 
-/// A state directory belongs to one job; its id is made at the first start, unique, because it names the files of
-/// sinks that several jobs may share a directory of.
+/// The id of the job that owns the state directory. It is generated at the first start, and must be unique because it
+/// is part of the file names of sinks, and several jobs may write to one directory.
 pub async fn job_id(state: &Root, location: &Location, name: &str) -> Result<JobId, String> {
     let mut found = manifests::jobs(state).await.map_err(|e| e.message)?;
     match found.len() {
@@ -93,12 +93,12 @@ pub async fn job_id(state: &Root, location: &Location, name: &str) -> Result<Job
     }
 }
 
-/// A killed run leaves its work directory behind; the state directory's lock is ours, so they are nobody's.
+/// Deletes work directories left by killed runs. This process holds the state directory's lock, so none of them is in use.
 fn sweep_work_directories(state: &Path) {
     let Ok(entries) = std::fs::read_dir(state) else { return };
     for entry in entries.flatten() {
         if entry.file_name().to_string_lossy().starts_with(WORK_PREFIX) {
-            // What cannot be removed now is tried again at the next start.
+            // A failed removal is retried at the next start.
             let _ = std::fs::remove_dir_all(entry.path());
         }
     }

@@ -20,26 +20,26 @@ pub fn plan(sql: &str, vars: &BTreeMap<String, String>, name: &str, parallelism:
     plan_with_models(sql, vars, name, parallelism).map(|(plan, _)| plan)
 }
 
-/// What planning has met besides the plan.
+/// The notices and file contents collected during planning.
 #[derive(Debug, Default)]
 pub struct Files {
-    /// What the SQL says to no effect, a line each.
+    /// Notices about SQL that has no effect, one line each.
     pub notices: Vec<String>,
-    /// What the inference runtime says of the file of each declared model, by its path.
+    /// The inference runtime's description of each declared model, by file path.
     pub models: Vec<(String, Model)>,
     /// Descriptors of protobuf messages, by `planner::descriptor_key`.
     pub descriptors: BTreeMap<String, String>,
-    /// Modules with functions, by `planner::module_key`.
+    /// WebAssembly modules of user-defined functions, by `planner::module_key`.
     pub modules: BTreeMap<String, Vec<u8>>,
 }
 
 impl Files {
-    /// As `SubmitRequest::models` has them.
+    /// Encodes the files for `SubmitRequest::models`.
     pub fn for_submission(&self) -> Result<BTreeMap<String, Vec<u8>>, String> {
         let mut models = BTreeMap::new();
         for (path, model) in &self.models {
             let message = generated::plan::Model::from(model).encode_to_vec();
-            // A submission has one description of each file.
+            // A submission can hold only one description per file.
             if models.insert(path.clone(), message.clone()).is_some_and(|other| other != message) {
                 return Err(format!(
                     "two models declare different columns or options for the file `{path}`; give one of them a copy of the file"
@@ -52,7 +52,7 @@ impl Files {
     }
 }
 
-/// As [`plan`], with what the files that the SQL names hold, for a planner that cannot read them.
+/// Like [`plan`], and also returns the contents of the files that the SQL refers to, for a remote planner that cannot read them.
 pub fn plan_with_models(
     sql: &str,
     vars: &BTreeMap<String, String>,
@@ -61,11 +61,11 @@ pub fn plan_with_models(
 ) -> Result<(Plan, Files), String> {
     let (editions, files) = plan_editions(sql, vars, name, parallelism)?;
     let mut plans = editions.into_iter().map(|planned| planned.plan);
-    let plan = plans.next().expect("the newest edition has one");
+    let plan = plans.next().expect("the newest edition has a plan");
     Ok((Plan { earlier: plans.collect(), ..plan }, files))
 }
 
-/// The text in the newest edition of the planner, then in each earlier one that may give other operators.
+/// Plans the SQL in the newest planner edition, then in each earlier edition that may produce different operators.
 pub fn plan_editions(
     sql: &str,
     vars: &BTreeMap<String, String>,
@@ -78,14 +78,14 @@ pub fn plan_editions(
     let (is_corrected, notices) = (newest.is_corrected, newest.notices.clone());
     let in_edition = |edition| {
         let options = PlanOptions { edition, ..options.clone() };
-        // What it refused has no state.
+        // If an earlier edition rejects the SQL, no state from that edition can exist.
         planner::plan_part(sql, vars, options, &Models::default()).ok()
     };
     let earlier = Edition::EARLIER.into_iter().filter(|_| is_corrected).filter_map(in_edition);
     Ok(([newest].into_iter().chain(earlier).collect(), Files { notices, ..unpoisoned(models.0.into_inner()) }))
 }
 
-/// Asks the worker's inference runtime and the file system, and writes down what they say.
+/// Inspects models and reads files for the planner, and records the results.
 #[derive(Default)]
 struct Models(Mutex<Files>);
 
@@ -121,7 +121,7 @@ impl planner::ModelInspector for Models {
     }
 }
 
-/// A file, or one byte more than is accepted of it.
+/// Reads at most `most + 1` bytes of a file, so that the caller can detect an oversized file.
 fn read(path: &str, most: usize) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     let file = File::open(path).map_err(|e| e.to_string())?;
@@ -129,5 +129,5 @@ fn read(path: &str, most: usize) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// `CREATE FUNCTION f AS 'native'`: a function that this program has added ([`native::add`]).
+/// `CREATE FUNCTION f AS 'native'`: a function that the application has registered with [`native::add`].
 const NATIVE: &str = "native";

@@ -1,4 +1,4 @@
-//! Where others reach the coordinator of a job that runs in this process.
+//! The listen addresses of the coordinator of a job that runs in this process.
 
 use crate::output::tell;
 use ef_coordinator::api;
@@ -12,17 +12,17 @@ use std::net::SocketAddr;
 pub struct Listen {
     pub grpc: SocketAddr,
     pub http: SocketAddr,
-    /// Other machines may reach it.
+    /// Allows other machines to connect.
     pub insecure: bool,
 }
 
-/// The same, for a program in which nobody has to choose an address for HTTP.
+/// Like [`Listen`], but the HTTP address is optional.
 #[derive(Clone, Copy, Debug)]
 pub struct Ports {
     pub grpc: SocketAddr,
     /// None: 127.0.0.1:7071, or a free port where that is taken.
     pub http: Option<SocketAddr>,
-    /// Other machines may reach it.
+    /// Allows other machines to connect.
     pub insecure: bool,
 }
 

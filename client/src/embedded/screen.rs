@@ -1,5 +1,4 @@
-//! What a person is told of a running job: rates, what was found out about its input, rows that reach no result, and the
-//! summary at its end.
+//! Console output for a running job: rates, notes about its input, dropped rows, and the final summary.
 
 use super::View;
 use crate::output::tell_meanwhile;
@@ -19,16 +18,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// A running job says nothing of its bad and late rows before a source has read so many.
+/// While a job runs, bad and late rows are reported only after a source has read this many rows.
 const NOTICE_ROWS: u64 = 100;
 
 pub struct Screen {
     plan: Plan,
     seen: Seen,
     clock: Arc<Clock>,
-    /// When rows were counted last, and how many had come in and gone out.
+    /// Time of the previous sample, and the rows in and rows out at that time.
     last: (u64, u64, u64),
-    /// Notices that have been told.
+    /// Keys of the notices that have already been printed.
     told: BTreeSet<String>,
 }
 
@@ -43,7 +42,7 @@ impl Screen {
         regions.values().flat_map(|region| lock(region).clone()).collect()
     }
 
-    /// Tells what is new, and turns counters into rates.
+    /// Prints new notices and converts the counters into rates.
     pub fn look(&mut self, progress: &Progress) -> View {
         let metered = self.metered();
         self.tell(&metered, NOTICE_ROWS);
@@ -73,7 +72,7 @@ impl Screen {
         }
     }
 
-    /// What sources found out about their input, and rows that reach no result, each once.
+    /// Prints the sources' notes about their input and the notices about dropped rows, each only once.
     fn tell(&mut self, metered: &[Metered], rows_min: u64) {
         let mut lines: Vec<(String, String)> = Vec::new();
         for m in metered {

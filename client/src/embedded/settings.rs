@@ -1,4 +1,4 @@
-//! How `efctl run` differs from a cluster in what a job's file leaves open, and what it refuses.
+//! Defaults and checks of `efctl run` that differ from those of a cluster.
 
 use ef_coordinator::models::Settings;
 use ef_proto::connector::{DeliveryGuarantee, SinkConnector, SourceConnector};
@@ -10,19 +10,18 @@ use ef_store::Options;
 use ef_worker::clock::Clock;
 use std::sync::Arc;
 
-/// What `efctl run` does where the file sets nothing: a failure ends the job, and it takes periodic checkpoints only if
-/// something comes of them.
+/// Applies the defaults of `efctl run`: a failure ends the job, and periodic checkpoints are taken only if something needs them.
 pub fn defaults(plan: &mut Plan, durable: bool) {
     if !plan.config.keys().any(|key| key.starts_with("restart-strategy.")) {
         plan.config.insert("restart-strategy.type".into(), "none".into());
     }
-    // Their rows appear when a checkpoint has completed.
+    // Exactly-once sinks publish their rows only when a checkpoint completes.
     let publishes = plan.operators.iter().any(|op| match &op.kind {
         OperatorKind::Sink(sink) => sink.connector.guarantee() == Guarantee::ExactlyOnce,
-        // Versions of models, and the counts of guards.
+        // Checkpoints switch model versions and carry the counts of guards.
         other => other.uses_registry(),
     });
-    // What a device or a site was not told of is acknowledged by checkpoints, or kept in a log that they trim.
+    // MQTT and bridge sources need checkpoints to acknowledge received rows, or to trim the log that holds them.
     let acknowledges = plan.operators.iter().any(|op| match &op.kind {
         OperatorKind::Source(source) => {
             matches!(source.connector, SourceConnector::Mqtt(_) | SourceConnector::Bridge(_))
@@ -32,19 +31,20 @@ pub fn defaults(plan: &mut Plan, durable: bool) {
     if !(durable || publishes || acknowledges) {
         plan.config.entry("execution.checkpointing.interval".into()).or_insert_with(|| "0 ms".into());
     }
-    // All of it runs here.
+    // All operators run in this process, so drop their placement constraints.
     plan.operators.iter_mut().for_each(|op| op.constraint = Default::default());
 }
 
-/// The registry of the job's models: that of `--registry`, or the state directory with the job's options for it.
+/// Settings of the job's model registry: the location from `--registry`, or the state directory with the job's storage options.
 pub fn registry(plan: &Plan, state: &str, clock: Arc<Clock>) -> Result<Settings, Error> {
     let registry = plan.config.get(REGISTRY).map_or(state, String::as_str);
     let options = if registry.starts_with(state) { Options::parse(&plan.config)? } else { Options::default() };
     Ok(Settings { registry: registry.into(), options, clock: Arc::new(move || clock.now_ms() as u64), parent: None })
 }
 
-/// What a completed checkpoint let out to Kafka cannot be taken back: a start before it writes it again. Said before the new
-/// checkpoints take the place of the newer ones, which need not be readable; a sink says the same where only Kafka knows.
+/// Rejects a restore from an older checkpoint if rows committed to Kafka since then would be written again. Must run
+/// before new checkpoints replace the newer ones, which need not be readable. The sink reports the same error in cases
+/// that only Kafka can detect.
 pub fn check_rewind(plan: &Plan, restored: Epoch, newest: Epoch) -> Result<(), String> {
     if restored >= newest {
         return Ok(());

@@ -1,4 +1,4 @@
-//! What a run starts from: the job that a state directory belongs to, and one of its checkpoints or none.
+//! The starting point of a run: the job that owns the state directory, and the checkpoint to restore, if any.
 
 use super::directories::{self, Directories};
 use super::{Resume, Version, settings};
@@ -23,7 +23,8 @@ pub struct Start {
 }
 
 impl Start {
-    /// Takes the job over, and refuses what does not fit the plan or what earlier editions have made of the same text.
+    /// Takes over the job and finds the checkpoint to restore. Rejects state that fits neither the plan nor the plans
+    /// of earlier editions for the same SQL.
     pub async fn find(
         directories: &Directories,
         plan: &mut Plan,
@@ -40,7 +41,7 @@ impl Start {
         state.is_temporary = directories.is_temporary;
         let id = directories::job_id(&state, &directories.state, &plan.name).await.map_err(Error::invalid)?;
         let manifests = Manifests::open(&state, id.clone())?;
-        // Before anything is looked at: see `Manifests::put`.
+        // Claim a new incarnation before reading any manifest: see `Manifests::put`.
         let incarnation = manifests.next_incarnation(nonce).await?;
         let mut restore = match resume {
             Resume::Last => manifests.latest().await?,
@@ -57,25 +58,25 @@ impl Start {
             && job::date_back(plan, manifest)
         {
             tell(
-                "the state is of an earlier version of EdgeFlow: the job goes on as that version planned it, and gives the results \
-                 that it gave; see \"State of earlier versions\" in docs/state.md",
+                "the state is of an earlier version of EdgeFlow: the job resumes as that version planned it, \
+                 and gives the results that it gave; see \"State of earlier versions\" in docs/state.md",
             );
-            // It describes the operators of the newest edition.
+            // `version` describes the newest edition's operators, so it no longer applies.
             version = None;
         }
         if let Some(version) = version {
             version.take_over(&state, plan, restore.as_mut()).await?;
         }
         manifests.check_or_create_job(plan, restore.as_ref(), now_ms).await?;
-        // Behind the checkpoint that it starts from, too, which may be another job's: what is permitted of one is permitted
-        // of all before it.
+        // New epochs must also follow the restored checkpoint, which may be another job's: permission to commit one
+        // epoch covers all earlier epochs.
         let highest = manifests.highest_epoch().await?;
         let last_epoch = highest.max(restore.as_ref().map(|manifest| manifest.epoch)).unwrap_or_default();
         Ok(Start { manifests: Arc::new(manifests), restore, incarnation, completed, last_epoch })
     }
 
-    /// Whether the checkpoint is the job's end. Without the note of it the end may not be published yet: the job starts once
-    /// more, from there.
+    /// Whether the restored checkpoint is terminal and marked as finished. Without the mark its output may not be
+    /// published yet, so the job starts once more from it.
     pub async fn has_finished(&self) -> Result<bool, Error> {
         match &self.restore {
             Some(Manifest { terminal: true, epoch, .. }) => self.manifests.is_finished(*epoch).await,

@@ -1,4 +1,4 @@
-//! A job whose every counter is raised by hand, and the four places where people see them.
+//! Sets every counter of a job manually and checks the four views that show counters to users.
 
 use super::*;
 use crate::remote::Client;
@@ -9,7 +9,7 @@ use ef_worker::metrics::Role;
 use std::net::{SocketAddr, TcpListener};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Its source reads nothing, so that no counter moves by itself but those of the tasks' time.
+/// The source reads nothing, so only the task time counters change on their own.
 const SQL: &str = "
 CREATE TABLE a (k BIGINT) WITH
     ('connector' = 'filesystem', 'path' = 'DIR', 'format' = 'csv', 'source.monitor-interval' = '1 h');
@@ -17,12 +17,12 @@ CREATE TABLE b (k BIGINT) WITH ('connector' = 'blackhole');
 INSERT INTO b SELECT k + 1 FROM a WHERE k > 1;
 ";
 
-/// A different one for each counter, which all screens show with all of its digits.
+/// A distinct value for each counter, which all views show without rounding.
 fn raised(counter: Counter) -> u64 {
     1001 + counter as u64
 }
 
-/// The source counts what passes it and the time of its task, and the operator below it all the rest.
+/// Sets the throughput and task time counters on the source, and all others on the downstream operator.
 fn raise_all(seen: &Seen) -> bool {
     let regions = seen.lock().expect("no panic");
     let metered = regions.values().flat_map(|region| region.lock().expect("no panic").clone());
@@ -46,7 +46,7 @@ async fn get(at: SocketAddr, path: &str) -> String {
     answer
 }
 
-/// Top, description and figures, once the coordinator has heard of the counters. Then the job is cancelled.
+/// Returns the output of top, describe and `/metrics` once the coordinator has received the counters. Then cancels the job.
 async fn look(seen: &Seen, grpc: SocketAddr, http: SocketAddr) -> [String; 3] {
     let pause = || tokio::time::sleep(Duration::from_millis(20));
     while !raise_all(seen) {
@@ -63,7 +63,7 @@ async fn look(seen: &Seen, grpc: SocketAddr, http: SocketAddr) -> [String; 3] {
         pause().await;
     };
     let figures = get(http, "/metrics").await;
-    // Its operators do not count once more, as at an end.
+    // Cancel, so that the operators do not update their counters again as they would when finishing.
     client.cancel_job(CancelJobRequest { job: job.id.clone(), dry_run: false }).await.expect("it runs");
     [top::jobs(&[job], 0), describe::job(&description, 0), figures]
 }
@@ -101,7 +101,7 @@ async fn each_counter_is_on_all_four_screens() {
                 has(&summary, &format!("  {counter}: {amount}"));
                 assert_eq!(json[name], value, "{name}");
             }
-            // A number in a column, or words below the table.
+            // A counter appears as a number in a column, or as text below the table.
             Kind::Flow | Kind::Level => {
                 has(&description, &amount);
                 if counter != Counter::RowsOut {

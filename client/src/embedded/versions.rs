@@ -1,5 +1,6 @@
-//! A new version of a program's job over the state of an older one. The state directory keeps what the planner has said of
-//! each version, so that a program without a planner can tell which state goes on, as `efctl submit --replace` does.
+//! Starts a new version of a standalone binary's job from the state of an older version. The state directory stores the
+//! planner's result for each version, so that a binary without a planner can decide which state to carry over, as
+//! `efctl submit --replace` does.
 
 use crate::output::tell;
 use ef_coordinator::manifests::{replacement, savepoint};
@@ -15,15 +16,15 @@ use prost::Message;
 const DIRECTORY: &str = "versions";
 
 pub struct Version {
-    /// Without the values of variables, which may be passwords.
+    /// The planner's result, without the values of variables, which may be passwords.
     pub planned: Planned,
-    /// State that this version has no operator for may be left behind.
+    /// Allows dropping state for which this version has no operator.
     pub lets_state_go: bool,
 }
 
 impl Version {
-    /// Makes `plan` go on with the state of `restore`, or refuses. Then the directory keeps this version, and the one whose state
-    /// it needs until its first checkpoint.
+    /// Makes `plan` inherit the state of `restore`, or fails. Afterwards the directory stores this version, and the
+    /// version whose state is needed until the first checkpoint.
     pub(super) async fn take_over(
         &self,
         state: &Root,
@@ -41,7 +42,7 @@ impl Version {
             replacement::check_state(manifest, plan, self.lets_state_go)?;
             savepoint::half_read(manifest, plan).iter().for_each(tell);
             if let Some(lost) = summary(left(&savepoint::mapping(manifest, plan)).lost) {
-                tell(format_args!("this version of the job has no place for some state: {lost}"));
+                tell(format_args!("this version of the job has no operator for some state: {lost}"));
             }
             let places = savepoint::places(manifest, plan);
             manifest.operators.retain(|old| places.contains_key(&old.id));
@@ -57,7 +58,7 @@ impl Version {
 
     fn inherit(&self, mut old: Planned, plan: &mut Plan) -> Result<(), Error> {
         plan.heirs = planner::heirs(&old, &self.planned);
-        // Options with variables hold samples, which say nothing about a change.
+        // Skip operators whose options contain variables: they hold sample values, which cannot be compared.
         let open: Vec<_> = old.plan.given.iter().chain(&self.planned.plan.given).map(|given| given.operator).collect();
         old.plan.operators.retain(|operator| !open.contains(&operator.id));
         replacement::check_plans(&old.plan, plan)?.iter().for_each(tell);
@@ -69,15 +70,15 @@ fn fits(manifest: &Manifest, plan: &Plan) -> bool {
     savepoint::check(manifest, plan, false).is_ok()
 }
 
-/// The kept version that has an operator for all state of the checkpoint.
+/// Finds the stored version that has operators for all state in the checkpoint.
 async fn writer_of(manifest: &Manifest, state: &Root, names: &[String]) -> Result<Option<(String, Planned)>, Error> {
     for name in names {
         let wire = Message::decode(state.read(name).await?).map_err(|error| Error::corrupt(error.to_string()));
         match wire.and_then(Planned::from_wire) {
             Ok(planned) if fits(manifest, &planned.plan) => return Ok(Some((name.clone(), planned))),
             Ok(_) => {}
-            // Without it the state of changed operators has no place, and the start is refused for that.
-            Err(error) => tell(format_args!("`{}` is passed over: {}", state.show(name), error.message)),
+            // Without this version the state of changed operators cannot be mapped, and the start fails with that error.
+            Err(error) => tell(format_args!("`{}` is skipped: {}", state.show(name), error.message)),
         }
     }
     Ok(None)

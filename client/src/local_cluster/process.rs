@@ -1,5 +1,5 @@
-//! One process of a local cluster: started in a process group of its own, so that Ctrl-C reaches only `efctl`, which
-//! then ends it; killed by the kernel when the thread that started it ends; its output in two files.
+//! One process of a local cluster. It runs in its own process group, so that Ctrl-C reaches only `efctl`, which then
+//! stops it. The kernel kills it when the thread that started it ends. Its stdout and stderr are written to two files.
 
 use super::LOOK;
 use std::collections::BTreeMap;
@@ -17,18 +17,18 @@ const LOG_BYTES_READ: u64 = 16 << 10;
 pub(super) struct Process {
     pub(super) name: String,
     child: Child,
-    /// Standard error.
+    /// The file that receives standard error.
     log: PathBuf,
-    /// Standard output: the line that it is ready, and the rows of `print` tables.
+    /// The file that receives standard output: the ready line and the rows of `print` tables.
     out: PathBuf,
-    /// What earlier processes have written to `out` and `log`.
+    /// Lengths of `out` and `log` before this process started.
     out_before: u64,
     log_before: u64,
     reported: bool,
 }
 
 impl Process {
-    /// Must be called on a thread that lasts as long as the process shall: see `PR_SET_PDEATHSIG` in prctl(2).
+    /// Must be called on a thread that lives as long as the process should: see `PR_SET_PDEATHSIG` in prctl(2).
     pub(super) fn start(name: &str, program: &Path, args: &[(&str, String)], logs: &Path) -> Result<Process, String> {
         let (log, out) = (logs.join(format!("{name}.log")), logs.join(format!("{name}.out")));
         let (log_file, log_before) = append(&log)?;
@@ -50,11 +50,11 @@ impl Process {
         self.child.id()
     }
 
-    /// The `key=value`s of the line `ready key=value …` that it writes to its standard output.
+    /// Waits for the line `ready key=value …` on the process's standard output and returns its pairs.
     pub(super) async fn ready(&mut self, limit: Duration) -> Result<BTreeMap<String, String>, String> {
         let found = tokio::time::timeout(limit, async {
             loop {
-                // In this order: what it wrote before it ended is read.
+                // Check liveness before reading, so that output written just before the exit is not missed.
                 let runs = self.runs();
                 if let Some(ready) = ready_line(&self.output()?) {
                     return Ok(ready);
@@ -74,7 +74,7 @@ impl Process {
         read_from(&self.out, self.out_before).map_err(|e| format!("cannot read {}: {e}", self.out.display()))
     }
 
-    /// How it ended, once, if it has.
+    /// If the process has exited, returns a report, but only on the first call.
     pub(super) fn died(&mut self) -> Option<String> {
         let status = self.child.try_wait().ok()??;
         if std::mem::replace(&mut self.reported, true) {
@@ -87,7 +87,7 @@ impl Process {
         matches!(self.child.try_wait(), Ok(None))
     }
 
-    /// The end of its log, and where the rest is.
+    /// The last lines of the log and its path, for an error message.
     fn last_words(&self) -> String {
         let length = std::fs::metadata(&self.log).map_or(0, |file| file.len());
         let from = self.log_before.max(length.saturating_sub(LOG_BYTES_READ));
@@ -100,7 +100,7 @@ impl Process {
         format!("; the end of {}:\n  {last}", self.log.display())
     }
 
-    /// Asks it to end.
+    /// Sends SIGTERM.
     pub(super) fn terminate(&mut self) {
         if self.runs() {
             // SAFETY: no memory is involved. The process has not been waited for, so its id is still its own.
@@ -112,21 +112,21 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         if self.runs() {
-            // Both fail only if it has ended.
+            // Both calls fail only if the process has already exited.
             let _ = self.child.kill();
             let _ = self.child.wait();
         }
     }
 }
 
-/// Runs in the child, before it becomes the program.
+/// Runs in the child between fork and exec.
 fn die_with(parent: u32) -> std::io::Result<()> {
     // SAFETY: system calls that touch no memory.
     let (set, parent_now) = unsafe { (libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL), libc::getppid()) };
     if set != 0 {
         return Err(std::io::Error::last_os_error());
     }
-    // The parent may have been killed before the signal was asked for.
+    // The parent may have died before the death signal was set.
     if parent_now as u32 != parent {
         return Err(std::io::Error::from_raw_os_error(libc::ESRCH));
     }
@@ -141,7 +141,7 @@ fn how(status: ExitStatus) -> String {
     }
 }
 
-/// The file, open for appending, and its length so far.
+/// Opens the file for appending and returns it with its current length.
 fn append(path: &Path) -> Result<(File, u64), String> {
     let open = || {
         let file = File::options().create(true).append(true).open(path)?;
@@ -159,7 +159,7 @@ fn read_from(path: &Path, offset: u64) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Of a whole line only: the end of the last one may not be written yet.
+/// Parses the ready line. Only complete lines count, because the last one may be partly written.
 fn ready_line(text: &str) -> Option<BTreeMap<String, String>> {
     let whole = &text[..text.rfind('\n')?];
     let fields = whole.lines().find_map(|line| line.strip_prefix("ready "))?;

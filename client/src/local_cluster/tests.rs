@@ -1,11 +1,11 @@
-//! Local clusters whose programs are shell scripts: what is started, with which arguments, and that all of it ends.
+//! Tests local clusters with shell scripts as binaries: which processes start, with which arguments, and that all of them end.
 
 use super::*;
 use crate::remote::fake::Fake;
 use std::process::Command;
 
-/// A directory with an `ef-coordinator` that says it listens where the fake one does, and an `ef-worker`. Both write
-/// down their arguments.
+/// Creates a directory with an `ef-coordinator` script that reports the fake coordinator's address, and an `ef-worker`
+/// script. Both record their arguments.
 fn binaries(coordinator: &str, worker: &str) -> tempfile::TempDir {
     let directory = tempfile::tempdir().expect("a temporary directory");
     for (name, body) in [("ef-coordinator", coordinator), ("ef-worker", worker)] {
@@ -13,8 +13,8 @@ fn binaries(coordinator: &str, worker: &str) -> tempfile::TempDir {
         let script = format!("#!/bin/sh\necho \"$@\" >&2\n[ \"$3\" = --id ] && ID=$4\n{body}\n");
         let written = directory.path().join("script");
         std::fs::write(&written, script).expect("writable");
-        // Another process makes the program: what this one has had open for writing, a child that another test is just
-        // starting may still have, and such a program does not start.
+        // Write the script from another process: a child that another test is spawning could inherit this process's
+        // write handle, and a file that is open for writing cannot be executed.
         let made = Command::new("install").args(["-m", "755"]).arg(&written).arg(&path).status();
         assert!(made.expect("install is there").success());
     }
@@ -80,7 +80,7 @@ async fn a_directory_that_was_given_is_kept_and_used_by_one_cluster_at_a_time() 
     assert!(error.contains("another cluster"), "{error}");
     cluster.stop().await;
     assert!(directory.path().join("state").is_dir() && directory.path().join("logs/worker-1.log").is_file());
-    // What the first one wrote does not count as the second one's being ready.
+    // The first cluster's ready line must not count for the second cluster.
     Cluster::start(with_directory()).await.expect("it starts again").stop().await;
 }
 
@@ -89,7 +89,7 @@ async fn a_process_that_dies_is_reported_once_with_the_end_of_its_log() {
     let fake = Fake::start(|world| drop(world.worker("worker-1", "cloud").clone()));
     let fifo = tempfile::tempdir().expect("a temporary directory");
     let path = fifo.path().join("fifo");
-    // It ends as soon as something is written to the pipe.
+    // The worker exits as soon as something is written to the pipe.
     let worker = format!(
         "mkfifo {0}; echo ready worker=$ID; read line < {0}; echo first >&2; echo last words >&2; exit 7",
         path.display()
@@ -115,7 +115,7 @@ async fn a_process_that_dies_is_reported_once_with_the_end_of_its_log() {
 }
 
 #[tokio::test]
-async fn a_start_that_fails_says_why_and_leaves_no_process() {
+async fn failed_start_reports_cause_and_leaves_no_process() {
     let fake = Fake::start(|_| {});
     let failing = binaries("echo no such option >&2; exit 2", WORKER);
     let error = Cluster::start(options(&failing, 1)).await.map(|_| ()).expect_err("the coordinator fails");
@@ -137,7 +137,7 @@ async fn a_start_that_fails_says_why_and_leaves_no_process() {
 }
 
 #[tokio::test]
-async fn a_port_that_is_taken_is_said_before_anything_starts() {
+async fn taken_port_is_reported_before_anything_starts() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = taken.local_addr().expect("bound").port();
     let binaries = binaries("exit 1", "exit 1");

@@ -1,4 +1,4 @@
-//! What a program says of its job: for `--help`, `--version` and `--explain`.
+//! How a standalone binary describes its job in `--help`, `--version` and `--explain`.
 
 use super::file::Job;
 use super::runtime::Runtime;
@@ -9,7 +9,7 @@ use prost::Message;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-/// The job's version is a hash of its text, fixed variables and models.
+/// The job's version is a hash of its SQL, fixed variables and models.
 pub fn version(job: &Job) -> String {
     let Runtime { version, processor, features } = Runtime::own();
     let features = features.into_iter().collect::<Vec<_>>().join(", ");

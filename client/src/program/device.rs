@@ -1,4 +1,4 @@
-//! A program as a device of a fleet: a site that runs its part of the jobs that its parent wants.
+//! Runs a standalone binary as a device of a fleet: a site that runs its part of the jobs that its parent assigns.
 
 use super::file::Job;
 use super::variables::{self, Values};
@@ -21,7 +21,7 @@ use std::path::Path;
 use std::sync::Arc;
 use tracing_subscriber::filter::LevelFilter;
 
-/// `given`: the variables of the command line.
+/// `given` holds the variables from the command line.
 pub fn run(args: Args, job: Job, mut given: Values) -> Result<(), Exit> {
     let directory = args.run.state_dir.clone().unwrap_or_default();
     check(&args, &directory).map_err(Exit::Usage)?;
@@ -39,12 +39,12 @@ pub fn run(args: Args, job: Job, mut given: Values) -> Result<(), Exit> {
     service::run(&mut tokio::runtime::Builder::new_current_thread(), device)
 }
 
-/// The parent's planner puts these values into string literals.
+/// Escapes quotes, because the parent's planner inserts these values into string literals.
 fn in_literals(values: Values) -> Values {
     values.into_iter().map(|(name, value)| (name, value.replace('\'', "''"))).collect()
 }
 
-/// Refuses what is for a job that runs alone, and directories whose rows a device would not find.
+/// Rejects flags that apply only outside a fleet, and state directories whose data a device cannot use.
 fn check(args: &Args, directory: &str) -> Result<(), String> {
     let has = |name: &str| Path::new(directory).join(name).exists();
     if args.run.fresh || args.run.restore.is_some() || args.run.summary_json.is_some() {
@@ -82,7 +82,7 @@ async fn serve(
     };
     let parent = given.settle(directory, service.nonce).await?;
     let mut parent =
-        parent.ok_or_else(|| Error::invalid("say with --parent URL which coordinator is above this device"))?;
+        parent.ok_or_else(|| Error::invalid("give the parent coordinator of this device with --parent URL"))?;
     let line = format!("ready site={} job={}\n", parent.site, program.job.name);
     parent.run_program(program)?;
     service.watch_disk(Some(&parent));
@@ -93,11 +93,11 @@ async fn serve(
         labels: parent.labels.clone(),
         ..Config::new(state_place(&directory.join("state"))?)
     };
-    // Rows between the worker's bridges and the coordinator need no port.
+    // The worker's bridges and the coordinator exchange rows in process, without a port.
     let (relay, within) = inside();
     let bridges = Bridges::new(Some((Way::Inside(relay), vec!["http://coordinator".into()])));
     let mut device = Device::start(directory, config.clone(), parent, service.clocks(), service.nonce, within)?;
-    // The process that started this one may have closed the pipe; the device works on.
+    // Ignore write errors: the parent process may have closed the pipe, and the device must keep running.
     let mut ready = move || drop(print(&line));
     service.work((&config, device.handle.clone()), bridges, run.secrets_dir, &mut ready, device.ended()).await
 }

@@ -1,5 +1,5 @@
-//! The file of a program: the runtime, the model files, the [`Job`], and a trailer with the job's length and checksum. The
-//! kernel loads only the runtime.
+//! File layout of a standalone binary: the runtime, the model files, the [`Job`], and a trailer with the job's length
+//! and checksum. The kernel loads only the runtime.
 
 use ef_proto::keys::hash_bytes;
 use ef_proto::wire::generated::control::{Planned, SubmitRequest};
@@ -9,22 +9,22 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-/// The last bytes of the file. The runtime and the job are of one version, so no other form is ever read.
+/// The last bytes of the file. Runtime and job always have the same version, so only one format needs to be read.
 const MAGIC: [u8; 8] = *b"EFJOB\0\0\x01";
 const TRAILER: usize = 24;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Job {
-    /// The name, the text, what is known of the models, and the values of variables that are part of the plan.
+    /// The job's name, SQL and model metadata, and the values of the variables that are fixed in the plan.
     #[prost(message, required, tag = 1)]
     pub text: SubmitRequest,
-    /// In the newest edition of the planner, then in those earlier ones that may differ.
+    /// The plan of the newest planner edition, then those of earlier editions that may differ.
     #[prost(message, repeated, tag = 2)]
     pub plans: Vec<Planned>,
-    /// Variables that get their values at the start.
+    /// Variables that get their values when the binary starts.
     #[prost(message, repeated, tag = 3)]
     pub variables: Vec<Variable>,
-    /// The program runs only the part of the job in this tier.
+    /// If set, the binary runs only the part of the job in this tier.
     #[prost(string, optional, tag = 4)]
     pub tier: Option<String>,
     #[prost(message, repeated, tag = 5)]
@@ -49,7 +49,7 @@ pub struct ModelFile {
     length: u64,
 }
 
-/// The bytes of a program. `models`: the digest and the file of each.
+/// Assembles a standalone binary. `models` holds the digest and the file contents of each model.
 pub fn join(runtime: Vec<u8>, mut job: Job, models: Vec<(String, Vec<u8>)>) -> Vec<u8> {
     let mut bytes = runtime;
     for (digest, model) in models {
@@ -62,10 +62,10 @@ pub fn join(runtime: Vec<u8>, mut job: Job, models: Vec<(String, Vec<u8>)>) -> V
     bytes
 }
 
-/// The job in the file of this process. Its models are handed to the worker, which reads them from this file even when a new
-/// version has taken its name.
+/// Reads the job from this process's executable and registers its models with the worker. The worker reads them through
+/// the open file, even after a new version has replaced it.
 pub(super) fn own() -> Result<Option<Job>, String> {
-    // A machine that is still starting may have no /proc.
+    // `/proc` may not be mounted yet while the machine boots.
     let by_name = |_| File::open(std::env::args_os().next().unwrap_or_default());
     let Ok(file) = File::open("/proc/self/exe").or_else(by_name) else { return Ok(None) };
     let Some(job) = read(&file)? else { return Ok(None) };
@@ -81,10 +81,10 @@ fn read(file: &File) -> Result<Option<Job>, String> {
     let end = file.metadata().ok().and_then(|file| file.len().checked_sub(TRAILER as u64));
     let end = end.filter(|end| file.read_exact_at(trailer.as_flattened_mut(), *end).is_ok());
     let (Some(end), [length, sum, MAGIC]) = (end, trailer) else { return Ok(None) };
-    let damaged = || "the job in this program's file is damaged; copy the program again".to_string();
+    let damaged = || "the job in this binary is damaged; copy the binary again".to_string();
     let start = end.checked_sub(u64::from_le_bytes(length)).ok_or_else(damaged)?;
     let mut bytes = vec![0; (end - start) as usize];
-    file.read_exact_at(&mut bytes, start).map_err(|error| format!("cannot read this program's file: {error}"))?;
+    file.read_exact_at(&mut bytes, start).map_err(|error| format!("cannot read this binary: {error}"))?;
     if hash_bytes(&bytes) != u64::from_le_bytes(sum) {
         return Err(damaged());
     }
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn job_comes_back_whole_or_not_at_all() {
+    fn job_is_read_back_intact_or_rejected() {
         let job = Job { tier: Some("device".into()), ..Job::default() };
         let bytes = join(b"runtime".to_vec(), job, vec![("digest".into(), b"trees".to_vec())]);
         let job = read_back(&bytes).expect("whole").expect("there");

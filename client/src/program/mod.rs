@@ -1,5 +1,5 @@
-//! A job as a program of its own: a runtime, with the job's plan and models behind it in the same file. `efctl build` writes such
-//! a file, and [`main`] runs it. The runtime is `ef-runtime`, which has no planner, or `efctl` itself.
+//! Standalone binaries: a runtime with a job's plan and models appended to the same file. `efctl build` writes such a
+//! file, and [`main`] runs it. The runtime is either `ef-runtime`, which has no planner, or `efctl` itself.
 
 mod about;
 mod device;
@@ -25,15 +25,15 @@ use tracing_subscriber::prelude::*;
 
 #[derive(Parser)]
 struct Args {
-    /// The value of one of the variables below; may be given several times
+    /// Set one of the variables listed below; may be given several times
     #[arg(short = 'D', value_name = "KEY=VALUE", value_parser = key_value)]
     define: Vec<(String, String)>,
     #[command(flatten)]
     run: run::Flags,
-    /// Leave state of an older version behind that this version has no operator for
+    /// Discard state of an older version for which this version has no operator
     #[arg(long)]
     allow_non_restored_state: bool,
-    /// Show the tables, the variables and the operator graph, and do not run
+    /// Show the tables, the variables and the operator graph without running the job
     #[arg(long)]
     explain: bool,
     #[command(flatten)]
@@ -43,20 +43,20 @@ struct Args {
 #[derive(clap::Args)]
 #[command(next_help_heading = "In a fleet")]
 struct Fleet {
-    /// Be a site below this coordinator: HOST:PORT or a URL; several are tried in turn. This and the next two flags are
-    /// remembered in the state directory
+    /// Run as a child site of this coordinator: HOST:PORT or a URL; several are tried in turn. This and the next two
+    /// flags are saved in the state directory
     #[arg(long, value_name = "URL", value_delimiter = ',', requires = "state_dir", hide = !Feature::Site.is_built())]
     parent: Vec<String>,
-    /// The token that `efctl token create --role site` prints there, or a file that holds it
+    /// The token from `efctl token create --role site` at the parent, or a file that contains it
     #[arg(long, value_name = "TOKEN|FILE", requires = "state_dir", hide = !Feature::Site.is_built())]
     join: Option<String>,
     /// The name of this device, like plant-a/pump-7
     #[arg(long, value_name = "SITE", requires = "state_dir", hide = !Feature::Site.is_built())]
     site: Option<String>,
-    /// Room for the state directory: 1GiB, or 50% of the disk (default: the whole disk)
+    /// Disk budget of the state directory, such as 1GiB or 50% (default: the whole disk)
     #[arg(long, value_name = "SIZE|SHARE", requires = "state_dir", hide = !Feature::Site.is_built())]
     disk: Option<String>,
-    /// Dial a parent on another machine without TLS: in a network that you trust
+    /// Allow connecting to a parent on another machine without TLS; use only in a trusted network
     #[arg(long, requires = "state_dir", hide = !Feature::Site.is_built())]
     insecure: bool,
 }
@@ -75,7 +75,7 @@ impl Args {
     }
 }
 
-/// Runs the job in the file of this process. None: the file has none.
+/// Runs the job appended to this process's executable. Returns None if there is no job.
 pub fn main() -> Option<ExitCode> {
     if let Some(tried) = Feature::Learning.is_built().then(ef_worker::model::trial::main).flatten() {
         return Some(tried);
@@ -87,7 +87,7 @@ pub fn main() -> Option<ExitCode> {
 fn start(job: Job) -> Result<(), Exit> {
     let planned = job.plans.iter().map(|planned| Planned::from_wire(planned.clone()));
     let planned: Vec<Planned> = planned.collect::<Result<_, _>>().map_err(|error| Exit::Failed(error.message))?;
-    let (newest, earlier) = planned.split_first().ok_or_else(|| Exit::Failed("this program has no plan".into()))?;
+    let (newest, earlier) = planned.split_first().ok_or_else(|| Exit::Failed("this binary has no plan".into()))?;
     let args = parse(&job, &newest.plan);
     let given: BTreeMap<String, String> = args.define.iter().cloned().collect();
     let values = variables::values(&job, &given).map_err(Exit::Usage)?;
@@ -99,14 +99,14 @@ fn start(job: Job) -> Result<(), Exit> {
         if !Feature::Site.is_built() {
             return Err(Exit::Usage(Feature::Site.missing().message));
         }
-        // Wrong values are refused now, and not when the parent sends the job.
+        // Reject invalid values now rather than when the parent sends the job.
         bind(newest)?;
         return device::run(args, job, given);
     }
     if let Some(tier) = &job.tier {
         return Err(Exit::Usage(format!(
-            "this program runs the part of the job in tier {tier}; give --state-dir DIR, and at the first start --parent URL \
-             and --site NAME"
+            "this binary runs the part of the job in tier {tier}; give --state-dir DIR, and at the first \
+             start --parent URL and --site NAME"
         )));
     }
     variables::check_complete(&job, &values).map_err(Exit::Usage)?;
@@ -119,7 +119,7 @@ fn start(job: Job) -> Result<(), Exit> {
     args.run.finish(live::shown(!args.run.quiet, |show| embedded::run_version(options, labels, version, show)))
 }
 
-/// Ends the process for `--help`, `--version` and wrong flags.
+/// Parses the command line. Exits the process on `--help`, `--version` and invalid flags.
 fn parse(job: &Job, plan: &Plan) -> Args {
     let keep = |text: String| -> &'static str { text.leak() };
     let command = Args::command()
@@ -130,11 +130,11 @@ fn parse(job: &Job, plan: &Plan) -> Args {
     Args::from_arg_matches(&command.get_matches()).unwrap_or_else(|error| error.exit())
 }
 
-/// RUST_LOG may have a level, and levels of modules. The larger syntax of `efctl` needs a library of regular expressions.
+/// `RUST_LOG` may set a global level and levels per module. The full filter syntax of `efctl` would need a regex library.
 fn start_log(level: LevelFilter, logs: Option<Logs>) {
     let given = std::env::var("RUST_LOG").ok().filter(|text| !text.is_empty());
     let filter = given.and_then(|text| text.parse().ok()).unwrap_or_else(|| Targets::new().with_default(level));
-    // What cannot be written is let go: by default the library says so on standard error, and panics if it cannot.
+    // Ignore log write errors: by default the library reports them on standard error, and panics if that fails too.
     let stderr = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).log_internal_errors(false);
     let logs = logs.map(|logs| logs.with_filter(LevelFilter::INFO));
     tracing_subscriber::registry().with(stderr.with_filter(filter)).with(logs).init();

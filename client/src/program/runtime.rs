@@ -1,5 +1,5 @@
-//! What a runtime says of itself. A line in its file has its version, its processor and its cargo features, so that `efctl build`
-//! can choose among runtimes that this machine cannot run.
+//! Metadata embedded in a runtime's file: its version, CPU architecture and cargo features. It lets `efctl build`
+//! choose among runtimes that this machine cannot execute.
 
 use ef_proto::features::Feature;
 use std::collections::BTreeSet;
@@ -9,13 +9,13 @@ const MARK: &str = "\0EdgeFlow runtime: ";
 const LINE_BYTES_MAX: usize = 320;
 static LINE: [u8; LINE_BYTES_MAX] = line();
 
-/// Features that bring libraries of their own.
+/// Features that link additional libraries.
 macro_rules! libraries {
     ($($feature:literal)+) => { [$(($feature, cfg!(feature = $feature))),+] };
 }
 const LIBRARIES: &[(&str, bool)] = &libraries!("boosting" "functions" "http" "kafka" "mqtt" "onnx" "postgres" "redis" "regex" "remote-stores" "rocksdb" "schema-registry" "wasm");
 
-/// All features of runtimes, and whether this one has them.
+/// All runtime features, and whether this build has each.
 pub const FEATURES: [(&str, bool); Feature::ALL.len() + LIBRARIES.len()] = {
     let (mut all, mut at) = ([("", false); _], 0);
     while at < all.len() {
@@ -28,7 +28,7 @@ pub const FEATURES: [(&str, bool); Feature::ALL.len() + LIBRARIES.len()] = {
     all
 };
 
-/// The mark, and words that each end with a blank. Zeros fill the rest.
+/// Builds the metadata line: `MARK`, then words that each end with a space, padded with zeros.
 const fn line() -> [u8; LINE_BYTES_MAX] {
     const fn add<'a>(rest: &'a mut [u8], word: &str) -> &'a mut [u8] {
         let (place, rest) = rest.split_at_mut(word.len());
@@ -58,11 +58,11 @@ pub struct Runtime {
 impl Runtime {
     /// The runtime of this process.
     pub fn own() -> Runtime {
-        // The line must stand in the file in one piece, and once.
+        // `black_box` ensures that the line is in the executable exactly once and in one piece.
         Runtime::parse(&black_box(&LINE)[MARK.len()..]).expect("the line is well-formed")
     }
 
-    /// None: the file is no runtime.
+    /// Reads the metadata from an executable. Returns None if the file is not a runtime.
     pub fn of(file: &[u8]) -> Option<Runtime> {
         let mark = &black_box(&LINE)[..MARK.len()];
         memchr::memmem::find_iter(file, mark).find_map(|at| Runtime::parse(&file[at + MARK.len()..]))

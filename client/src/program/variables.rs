@@ -1,7 +1,8 @@
-//! Variables that get their values when a program starts.
+//! Variables that get their values when a standalone binary starts.
 //!
-//! The planner has seen a reference to a label in the place of each. So the plan carries the options of their tables as text
-//! ([`Given`]), and the program parses these again with the values. A value is text: it is never read as SQL.
+//! The planner saw each variable as a reference to a site label, so the plan carries the options of the affected tables
+//! as strings ([`Given`]). The binary parses these options again with the values filled in. A value is never
+//! interpreted as SQL.
 
 use super::file::Job;
 use ef_proto::connector::{Given, OptionError};
@@ -14,12 +15,12 @@ pub type Values = BTreeMap<String, String>;
 
 const OPEN: &str = "${site:variable.";
 
-/// What the planner gets as the value of a variable.
+/// The placeholder that the planner gets as the value of a variable.
 pub fn placeholder(name: &str) -> String {
     format!("{OPEN}{name}}}")
 }
 
-/// A text with placeholders as the user wrote them.
+/// Converts the placeholders in a string back to the `${name}` that the user wrote.
 pub fn as_written(text: &str) -> String {
     text.replace(OPEN, "${")
 }
@@ -28,16 +29,17 @@ pub(super) fn defaults(job: &Job) -> Values {
     job.variables.iter().filter_map(|variable| Some((variable.name.clone(), variable.default.clone()?))).collect()
 }
 
-/// The defaults, and over them the values of the command line.
+/// The default values, overridden by those from the command line.
 pub(super) fn values(job: &Job, given: &Values) -> Result<Values, String> {
     let mut values = defaults(job);
     for (name, value) in given {
         match job.text.vars.get(name) {
-            // A script may give `efctl build` and the program the same flags.
+            // A script may pass the same flags to `efctl build` and to the binary.
             Some(fixed) if fixed == value => {}
             Some(fixed) => {
                 return Err(format!(
-                    "-D {name}: its value '{fixed}' is part of the plan; for another one build the program again with -D {name}=VALUE"
+                    "-D {name}: its value '{fixed}' is part of the plan; to change it, build the binary \
+                     again with -D {name}=VALUE"
                 ));
             }
             None if job.variables.iter().any(|variable| variable.name == *name) => {
@@ -62,7 +64,7 @@ pub(super) fn check_complete(job: &Job, values: &Values) -> Result<(), String> {
     }
 }
 
-/// The plan with these values. Variables without one keep their placeholders.
+/// Substitutes the values into the plan. Variables without a value keep their placeholders.
 pub fn bind(mut plan: Plan, values: &Values) -> Result<Plan, String> {
     for mut given in std::mem::take(&mut plan.given) {
         let filled: Values = given.options.iter().map(|(key, text)| (key.clone(), fill(text, values))).collect();
@@ -79,7 +81,7 @@ pub fn bind(mut plan: Plan, values: &Values) -> Result<Plan, String> {
     Ok(plan)
 }
 
-/// One pass, so that a value is not searched for placeholders.
+/// Replaces placeholders in a single pass, so that substituted values are not expanded again.
 fn fill(text: &str, values: &Values) -> String {
     let mut pieces = text.split(OPEN);
     let mut filled = pieces.next().unwrap_or_default().to_owned();
@@ -92,7 +94,7 @@ fn fill(text: &str, values: &Values) -> String {
     filled
 }
 
-/// Checks the options. Their connector goes into the operator, unless the worker has labels or secrets to fill in first.
+/// Validates the options and stores the parsed connector in the operator, unless the worker must first fill in labels or secrets.
 fn parse(given: &mut Given, kind: &mut OperatorKind) -> Result<(), OptionError> {
     let none = |_: Reference<'_>| unreachable!("options without labels and revealed secrets ask for no value");
     match kind {

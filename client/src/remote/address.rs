@@ -1,5 +1,5 @@
-//! Where a coordinator is: `https://HOST:PORT`, `http://HOST:PORT`, in short `HOST:PORT` or `HOST`, or the path of its data
-//! directory or of the socket in it. Pure.
+//! Parses a coordinator's address: `https://HOST:PORT`, `http://HOST:PORT`, `HOST:PORT`, `HOST`, or the path of its
+//! data directory or of the socket in it. No I/O.
 
 use ef_proto::error::Error;
 use std::fmt;
@@ -16,11 +16,11 @@ pub(super) enum Address {
 }
 
 impl Address {
-    /// Several are separated by commas. Without a scheme, connections to other machines are encrypted unless `insecure`.
-    /// `exists`: whether something lies there in the file system.
+    /// Parses comma-separated addresses. Without a scheme, connections to other machines use TLS unless `insecure`.
+    /// `exists` checks whether a path exists.
     pub(super) fn parse_all(text: &str, insecure: bool, exists: &dyn Fn(&Path) -> bool) -> Result<Vec<Address>, Error> {
         let text = text.trim();
-        // No name of a host begins like this, and a path may hold commas.
+        // Detect paths before splitting: no host name starts like this, and a path may contain commas.
         let is_path = text.contains('/') && !text.contains("://") && exists(Path::new(text));
         if text.starts_with(['/', '.']) || is_path {
             return Ok(vec![Address::Path(text.into())]);
@@ -37,7 +37,7 @@ impl Address {
     fn parse(text: &str, insecure: bool) -> Result<Address, Error> {
         let wrong = |what: &dyn fmt::Display| {
             let accepted = "one such as http://127.0.0.1:7070 would be accepted";
-            Error::invalid(format!("`{text}` is no URL of a coordinator: {what}; {accepted}"))
+            Error::invalid(format!("`{text}` is not a coordinator URL: {what}; {accepted}"))
         };
         let full = if text.contains("://") { text.to_string() } else { format!("any://{text}") };
         let uri: Uri = full.parse().map_err(|e| wrong(&e))?;
@@ -49,12 +49,12 @@ impl Address {
             return Err(wrong(&"it may not name a user"));
         }
         let host = authority.host().to_string();
-        // `port_u16` is None for a port of 70000, too.
+        // `port_u16` also returns None for an out-of-range port such as 70000.
         let rest = authority.as_str().strip_prefix(&host).unwrap_or_default();
         let port = match (rest.strip_prefix(':'), authority.port_u16()) {
             (None, _) => PORT_DEFAULT,
             (Some(_), Some(port)) if port > 0 => port,
-            (Some(port), _) => return Err(wrong(&format_args!("`{port}` is no port"))),
+            (Some(port), _) => return Err(wrong(&format_args!("`{port}` is not a port"))),
         };
         if host.is_empty() {
             return Err(wrong(&"it has no host"));
@@ -80,7 +80,7 @@ impl Address {
         matches!(self, Address::Network { tls: true, .. })
     }
 
-    /// None: other machines reach it by another name.
+    /// `HOST:PORT` for use on other machines. None for a loopback address or a path.
     pub(super) fn for_others(&self) -> Option<String> {
         match self {
             Address::Network { host, port, .. } if !is_loopback(host) => Some(format!("{host}:{port}")),
@@ -88,7 +88,7 @@ impl Address {
         }
     }
 
-    /// The URL at which the same port would speak the other protocol.
+    /// The URL of the same host and port, with or without TLS.
     pub(super) fn with_tls(&self, tls: bool) -> String {
         match self {
             Address::Network { host, port, .. } => format!("{}://{host}:{port}", if tls { "https" } else { "http" }),
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_says_what_would_be_accepted() {
+    fn invalid_address_error_shows_accepted_form() {
         let cases = [
             ("http://h:1", "https://h:1 would be accepted"),
             ("ftp://h:1", "`ftp`"),

@@ -1,7 +1,7 @@
-//! A coordinator for tests of the client's side: it answers from a [`World`] that the test sets up, writes down what it
-//! was asked, and can be stopped and started again on its port. It schedules and runs nothing.
+//! A fake coordinator for client tests. It answers from a [`World`] that the test sets up, records all requests, and
+//! can be stopped and restarted on its port. It schedules and runs nothing.
 //!
-//! It lives on a thread of its own, so that stopping it closes every connection, as the end of a process does.
+//! It runs on its own thread, so that stopping it closes every connection, like a process exit.
 #![allow(dead_code, reason = "the library's tests and those of efctl each use a part of it")]
 
 #[path = "fake/access.rs"]
@@ -23,31 +23,31 @@ use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
-/// All that the fake coordinator knows, and what it is to do wrong.
+/// The fake coordinator's state, and the faults that it should inject.
 #[derive(Default)]
 pub struct World {
     pub jobs: Vec<JobDescription>,
-    /// The states that jobs go through, one for each description of any job that is asked for.
+    /// Upcoming job states; each `describe_job` call consumes one.
     pub states: VecDeque<&'static str>,
     pub workers: Vec<WorkerDescription>,
     pub sites: Vec<Site>,
     pub checkpoints: Vec<Checkpoint>,
-    /// What a triggered checkpoint becomes.
+    /// The checkpoint that the next trigger creates.
     pub next_checkpoint: Option<Checkpoint>,
     pub savepoints: Vec<Savepoint>,
-    /// As `states`, for the replacement that is under way: its state and reason.
+    /// Like `states`, for the replacement in progress: its state and reason.
     pub replacement_states: VecDeque<(&'static str, &'static str)>,
-    /// As `states`, for savepoints.
+    /// Like `states`, for savepoints.
     pub savepoint_states: VecDeque<&'static str>,
     pub events: Vec<JobEvent>,
     pub logs: Vec<LogLine>,
     pub mapping: Vec<StateMapping>,
     pub rescaled: Vec<Rescaled>,
-    /// What is lost at sites with a cancelled job.
+    /// The message about rows lost at sites when a job is cancelled.
     pub lost: String,
-    /// Streams end with an error after this many items, once for each number.
+    /// Each entry makes one stream fail after that many items.
     pub cuts: VecDeque<usize>,
-    /// Errors of the next calls.
+    /// Errors to return from the next calls.
     pub failures: VecDeque<Status>,
     pub access: access::Known,
     /// Method and request of each call.
@@ -147,7 +147,7 @@ pub struct Fake {
     pub url: String,
     address: SocketAddr,
     tls: Option<Current>,
-    /// Where it listens besides.
+    /// A Unix socket on which the fake also listens.
     socket: Option<PathBuf>,
     shared: Arc<Shared>,
     running: Option<(oneshot::Sender<()>, std::thread::JoinHandle<()>)>,
@@ -155,7 +155,7 @@ pub struct Fake {
 
 struct Shared {
     world: Mutex<World>,
-    /// Counts changes, for streams that follow.
+    /// A change counter that wakes up following streams.
     changed: watch::Sender<u64>,
 }
 
@@ -164,7 +164,7 @@ impl Shared {
         self.world.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes the call down, and fails it if it is to fail.
+    /// Records the call, and returns the next injected failure, if any.
     fn called<T: std::fmt::Debug>(&self, method: &'static str, request: &T) -> Result<MutexGuard<'_, World>, Status> {
         let mut world = self.lock();
         world.calls.push((method, format!("{request:?}")));
@@ -175,8 +175,7 @@ impl Shared {
     }
 }
 
-/// The port of a listener that was closed is free when the last copy of it is: a process that another test is just
-/// starting has one until its program begins.
+/// Binds with retries: a process that another test is spawning holds a copy of the closed listener until it calls exec.
 fn bind(address: SocketAddr) -> TcpListener {
     let attempt = |_| {
         let listener = TcpListener::bind(address);
@@ -203,16 +202,16 @@ impl Fake {
         fake
     }
 
-    /// Stops it, closing all connections, as if its process had ended.
+    /// Stops the fake and closes all connections, as if its process had exited.
     pub fn stop(&mut self) {
         if let Some((stop, thread)) = self.running.take() {
-            // Fails if the thread has ended, which is what is wanted.
+            // Fails only if the thread has already ended.
             let _ = stop.send(());
             thread.join().expect("the fake coordinator did not panic");
         }
     }
 
-    /// Starts it again where it was.
+    /// Restarts the fake on the same address.
     pub fn restart(&mut self) {
         self.stop();
         let listener = bind(self.address);
@@ -250,7 +249,7 @@ impl Fake {
                     _ = stopped => {}
                 }
             });
-            // The runtime goes, and all connections' tasks with it.
+            // Dropping the runtime ends the tasks of all connections.
         });
         self.running = Some((stop, thread));
     }
@@ -279,7 +278,7 @@ struct Service {
 type Answer<T> = Result<Response<T>, Status>;
 
 impl Service {
-    /// All items from the first on and, when following, those to come until the job has ended.
+    /// Streams all existing items and, with `follow`, new ones until the job has ended.
     fn stream<T: Clone + Send + 'static>(
         &self,
         follow: bool,
@@ -371,7 +370,7 @@ impl Control for Service {
             && let Some(last) = &mut job.replacement
         {
             (last.state, last.reason) = (state.into(), reason.into());
-            // Once it is deployed the job runs it, until it goes back.
+            // The job runs the new revision once it is deployed, unless it rolls back.
             job.revision = last.revision - u32::from(["WAITING", "GIVEN_UP"].contains(&state));
         }
         if let (Some(next), Some(job)) = (next, &mut description.job) {

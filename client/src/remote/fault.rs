@@ -1,5 +1,5 @@
-//! What went wrong with a call, as the one who called must see it: the coordinator's own answer, or a connection that
-//! was never made, or one that broke under way. Pure.
+//! Classifies a failed call: an error from the coordinator, a connection that was never established, or one that broke
+//! during the call. No I/O.
 
 use ef_proto::error::{Code, Error};
 use tonic::{ConnectError, Status};
@@ -8,19 +8,19 @@ const UNREACHABLE: &str = "cannot reach the coordinator at ";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// The coordinator has said no; another one would say the same.
+    /// The coordinator rejected the call; any other coordinator would too.
     Answer(Error),
     NotLeader(String),
-    /// Nobody has received the call.
+    /// No coordinator received the call.
     Unreached(String),
     /// The call was not received, and never will be at this URL or with this token.
     Misdirected(String),
-    /// The call was sent; nobody knows what became of it.
+    /// The call was sent, but its outcome is unknown.
     Lost(String),
 }
 
 pub(super) fn fault(status: &Status) -> Fault {
-    // Only a status that was made on this side of the connection has an error below it.
+    // Only a status created on the client side has a source error.
     if let Some(source) = std::error::Error::source(status) {
         let mut chain = vec![];
         let mut unreached = false;
@@ -28,7 +28,7 @@ pub(super) fn fault(status: &Status) -> Fault {
         while let Some(error) = next {
             unreached |= error.is::<ConnectError>();
             let text = error.to_string();
-            // Most errors repeat the one below them.
+            // Most errors repeat the message of their source.
             if text != "transport error" && !chain.iter().any(|outer: &String| outer.contains(&text)) {
                 chain.push(text);
             }
@@ -44,10 +44,10 @@ pub(super) fn fault(status: &Status) -> Fault {
     }
 }
 
-/// The error that a coordinator's answer stands for.
+/// Converts a coordinator's gRPC status into an error.
 pub fn error_of(status: &Status) -> Error {
     if status.code() == tonic::Code::Unimplemented {
-        let message = "the coordinator does not know this call: it is of another version, or no coordinator";
+        let message = "the coordinator does not know this call: it is of another version, or not a coordinator";
         return Error::invalid(message);
     }
     let mut error = Error::from_status(status);
@@ -57,7 +57,7 @@ pub fn error_of(status: &Status) -> Error {
     error
 }
 
-/// No peer answered, or none that leads.
+/// The error for a call that no coordinator answered as leader.
 pub(super) fn all_failed(faults: &[(&str, Fault)]) -> Error {
     let each = |(url, fault): &(&str, Fault)| match fault {
         Fault::Answer(error) => format!("{url}: {error}"),
@@ -74,7 +74,7 @@ pub(super) fn all_failed(faults: &[(&str, Fault)]) -> Error {
     Error::new(code, format!("{UNREACHABLE}{text}"))
 }
 
-/// Whether no coordinator answered at all, as against one that answered that something is unavailable.
+/// Whether no coordinator answered at all, as opposed to one that returned an "unavailable" error.
 pub fn is_unreachable(error: &Error) -> bool {
     error.code == Code::Unavailable && error.message.starts_with(UNREACHABLE)
 }
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_out_of_reach_is_told_from_a_coordinator_that_is_busy() {
+    fn unreachable_cluster_is_distinguished_from_busy_coordinator() {
         let error = all_failed(&[
             ("http://a:1", Fault::Unreached("refused".into())),
             ("http://b:1", Fault::Lost("cut".into())),

@@ -1,6 +1,6 @@
-//! Streams of events and log lines that outlive a lost connection or a coordinator that is replaced: they are opened
-//! again, and what has been handed out is passed over. In a stream nothing comes twice, and nothing that the
-//! coordinator has kept is lost.
+//! Streams of events and log lines that survive a lost connection or a change of coordinator: they are reopened, and
+//! items that were already returned are skipped. No item is duplicated, and none that the coordinator has retained is
+//! lost.
 
 use super::fault::{Fault, fault};
 use super::peer::Connection;
@@ -13,7 +13,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use tokio::time::{Instant, sleep};
 use tonic::{Response, Status, Streaming};
 
-/// What a stream is of.
+/// The item type of a resumable stream.
 pub trait Item: Sized + Send + 'static {
     type Request: Clone + Send + Sync;
 
@@ -22,10 +22,10 @@ pub trait Item: Sized + Send + 'static {
         request: Self::Request,
     ) -> impl Future<Output = Result<Response<Streaming<Self>>, Status>> + Send;
 
-    /// The same for what is the same in a replay.
+    /// A hash that identifies the item when it is replayed.
     fn identity(&self) -> u64;
 
-    /// Asks for what comes behind this item, where the coordinator can begin there.
+    /// Advances the request past this item, if the coordinator supports starting there.
     fn skip(&self, _request: &mut Self::Request) {}
 }
 
@@ -62,13 +62,13 @@ impl Item for LogLine {
     }
 }
 
-/// A stream that is opened again as often as it takes.
+/// A stream that reconnects automatically.
 pub struct Follow<T: Item> {
     client: Client,
     request: T::Request,
     stream: Option<Streaming<T>>,
     seen: Seen,
-    /// Whether it has ever been open: what cannot be opened at all is not tried for long.
+    /// Whether the stream was ever open. Only then is a failure to open it retried for long.
     opened: bool,
 }
 
@@ -89,7 +89,7 @@ impl Item for AuditLine {
 }
 
 impl Client {
-    /// The record of changes, without its first lines, `after` in number.
+    /// The audit log, skipping its first `after` lines.
     pub fn audit(&self, after: u64) -> Follow<AuditLine> {
         self.follow(AuditRequest { after })
     }
@@ -99,7 +99,7 @@ impl Client {
         self.follow(WatchEventsRequest { job: job.into(), follow })
     }
 
-    /// A job's log lines; `worker` may be empty for all of them.
+    /// A job's log lines. An empty `worker` selects all workers.
     pub fn logs(&self, job: &str, worker: &str, follow: bool) -> Follow<LogLine> {
         self.follow(LogsRequest { job: job.into(), worker: worker.into(), follow })
     }
@@ -110,14 +110,14 @@ impl Client {
 }
 
 impl<T: Item> Follow<T> {
-    /// Another stream of the same things takes their place: what has been handed out does not come again.
+    /// Continues with a new request for the same kind of items. Items that were already returned are not repeated.
     pub fn go_on_with(mut self, request: T::Request) -> Follow<T> {
         self.stream = None;
         self.request = request;
         self
     }
 
-    /// None at the end of the stream.
+    /// The next item, or None at the end of the stream.
     pub async fn next(&mut self) -> Result<Option<T>, Error> {
         loop {
             let stream = match &mut self.stream {
@@ -140,7 +140,7 @@ impl<T: Item> Follow<T> {
                     self.stream = None;
                     match fault(&status) {
                         Fault::Answer(error) if error.code != Code::Unavailable => return Err(error),
-                        // So that a coordinator that breaks every stream at once is not asked without a pause.
+                        // Pause, to avoid a busy loop if the coordinator breaks every stream immediately.
                         _ => sleep(PAUSE_MIN).await,
                     }
                 }
@@ -148,7 +148,7 @@ impl<T: Item> Follow<T> {
         }
     }
 
-    /// Once it has been open, a coordinator that is away is waited for.
+    /// Opens the stream. If it was open before, retries while the coordinator is unreachable.
     async fn open(&mut self) -> Result<Streaming<T>, Error> {
         let deadline = Instant::now() + wait::PATIENCE;
         let mut pause = PAUSE_MIN;

@@ -1,4 +1,4 @@
-//! A registry of models, wherever it is: behind a coordinator, or in a directory or bucket that this process opens.
+//! Access to a model registry, either through a coordinator or directly in a directory or bucket.
 
 use super::{Client, Kind, MESSAGE_BYTES_MAX, error_of};
 use crate::remote::peer::Connection;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 pub enum Models {
     Cluster(Client),
-    /// `by` and `now_ms` are for the history.
+    /// A registry opened by this process. `by` and `now_ms` are recorded in the history.
     Own {
         registry: Registry,
         by: String,
@@ -23,7 +23,7 @@ pub(super) fn service(connection: Connection) -> ModelsClient<Connection> {
 }
 
 impl Models {
-    /// Stores a file as the next version. `version` has its model, its source, its signature and its profile.
+    /// Stores a file as the next version. `version` provides the model name, source, signature and profile.
     pub async fn register(&self, version: ModelVersion, file: Vec<u8>, dry_run: bool) -> Result<ModelVersion, Error> {
         let version = ModelVersion { sha256: sha256(&file), bytes: file.len() as u64, ..version };
         let client = match self {
@@ -43,10 +43,10 @@ impl Models {
             async move { service(connection).register(tokio_stream::iter(parts)).await }
         };
         let answer = client.call(Kind::Change, upload).await?.message().await.map_err(|status| error_of(&status))?;
-        answer.ok_or_else(|| Error::corrupt("the coordinator has not said which version the file is"))
+        answer.ok_or_else(|| Error::corrupt("the coordinator did not return the version of the file"))
     }
 
-    /// The file of a version, checked.
+    /// Downloads the file of a version and verifies its checksum.
     pub async fn file(&self, version: &ModelVersion) -> Result<Vec<u8>, Error> {
         let client = match self {
             Models::Cluster(client) => client,

@@ -1,4 +1,4 @@
-//! One coordinator of a client: how it is reached and known, who calls it, and why it could not be reached.
+//! The connection to one coordinator: transport, certificate verification, login, and diagnosis of connection failures.
 
 use super::address::Address;
 use super::fault::{Fault, fault};
@@ -12,26 +12,27 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
-/// The socket in a coordinator's data directory, by which the directory's owner is known.
+/// The Unix socket in a coordinator's data directory, which authenticates the directory's owner.
 pub const SOCKET: &str = "admin.sock";
 
-/// How a coordinator, which does not know by which URL it is reached, tells what to do.
+/// The login hint in a coordinator's errors. The client fills in the URL, which the coordinator does not know.
 const LOGIN: &str = "efctl login URL";
 
-/// How the coordinators are known, and by what they know the caller.
+/// How the client verifies the coordinators and authenticates to them.
 #[derive(Clone, Default)]
 pub struct Options {
     /// Connect to other machines without encryption.
     pub insecure: bool,
-    /// Sent over encrypted connections only: to all others the caller is known without one.
+    /// Sent only over encrypted connections; other connections need no token.
     pub token: Option<Token>,
-    /// In PEM: the coordinator is known by its host name and one of these roots, and not by the root that the token names.
+    /// Root certificates as PEM. If set, the coordinator is verified by host name against these, not by the root that
+    /// the token names.
     pub roots: Option<String>,
 }
 
 pub type Connection = InterceptedService<Channel, Login>;
 
-/// Puts the token into each call.
+/// Adds the token to each call.
 #[derive(Clone)]
 pub struct Login(Option<MetadataValue<Ascii>>);
 
@@ -51,17 +52,17 @@ pub(super) struct Peer {
     known: Known,
 }
 
-/// What an encrypted connection is checked by.
+/// How the server certificate of an encrypted connection is verified.
 #[derive(Clone)]
 pub(super) enum Known {
-    /// The root that the token names.
+    /// Against the root certificate that the token names.
     Root(Pin),
-    /// The host name, with a token or without.
+    /// By host name. `token` is whether the client has a token.
     Host { token: bool },
 }
 
 impl Known {
-    /// The root that has taken the place of the one that the token names.
+    /// The root certificate that has replaced the one that the token names.
     pub(super) fn newer_root(&self) -> Option<Fingerprint> {
         match self {
             Known::Root(pin) => Some(pin.newest()).filter(|newest| *newest != pin.root),
@@ -87,7 +88,7 @@ pub(super) fn peers(urls: &str, options: Options) -> Result<(Vec<Peer>, Known), 
         Some(token) => {
             let text = format!("Bearer {}", token.reveal());
             let mut value =
-                MetadataValue::try_from(text).map_err(|_| Error::invalid("the token's id is no plain text"))?;
+                MetadataValue::try_from(text).map_err(|_| Error::invalid("the token's id is not plain text"))?;
             value.set_sensitive(true);
             Some(value)
         }
@@ -95,14 +96,14 @@ pub(super) fn peers(urls: &str, options: Options) -> Result<(Vec<Peer>, Known), 
     };
     let peer = |address: Address| -> Result<Peer, Error> {
         let url = address.to_string();
-        // The way adds TLS; what a socket is dialled by is not looked at.
+        // The connector adds TLS itself, so the URL is always http. For a Unix socket the URL is ignored.
         let (way, dialled) = match &address {
             Address::Network { tls: true, .. } => (way.clone(), address.with_tls(false)),
             Address::Network { tls: false, .. } => (Way::Plain, address.with_tls(false)),
             Address::Path(path) => (Way::Socket(socket(path).into()), "http://localhost".into()),
         };
         let endpoint = Endpoint::from_shared(dialled)
-            .map_err(|e| Error::invalid(format!("`{url}` is no URL of a coordinator: {e}")))?
+            .map_err(|e| Error::invalid(format!("`{url}` is not a coordinator URL: {e}")))?
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_keepalive(Some(KEEP_ALIVE))
             .http2_keep_alive_interval(KEEP_ALIVE)
@@ -119,7 +120,7 @@ fn socket(path: &Path) -> std::path::PathBuf {
 }
 
 impl Peer {
-    /// What a failed call means, and what to do about it.
+    /// Classifies a failed call and adds advice to its message.
     pub(super) async fn fault(&self, status: &Status) -> Fault {
         let stranger = self.address.is_encrypted() && matches!(self.known, Known::Host { token: false });
         match fault(status) {
@@ -134,7 +135,7 @@ impl Peer {
                 };
                 Fault::Answer(Error::new(Code::Denied, message))
             }
-            // rustls's name for a certificate that leads to no root that is trusted.
+            // `UnknownIssuer` is rustls's name for a certificate that does not chain to a trusted root.
             Fault::Unreached(reason) if reason.contains("UnknownIssuer") || reason.contains(OTHER_ROOT) => {
                 Fault::Misdirected(match self.known {
                     Known::Root(_) => {
@@ -159,7 +160,7 @@ impl Peer {
         }
     }
 
-    /// Whether the port speaks TLS though the URL does not say so, or the reverse.
+    /// Returns advice if the port uses TLS although the URL has http, or the reverse.
     async fn misdirected(&self) -> Option<String> {
         let Address::Network { tls, host, port } = &self.address else { return None };
         let spoken = speaks_tls(host, *port).await?;

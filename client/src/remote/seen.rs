@@ -1,22 +1,21 @@
-//! Tells what a stream repeats from what is new. The coordinator replays what it has kept whenever a stream is opened,
-//! and the numbers of events may begin again where a coordinator has forgotten them, so things are known by all that
-//! they hold and not by number alone.
+//! Deduplicates the items of a reopened stream. The coordinator replays its retained items whenever a stream is opened,
+//! and event numbers may restart after a coordinator has lost them, so items are identified by their whole content.
 
 use std::collections::{HashMap, VecDeque};
 
-/// More than a coordinator keeps of one job; half a megabyte.
+/// More items than a coordinator retains per job; takes half a megabyte.
 const REMEMBERED_MAX: usize = 1 << 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Seen {
-    /// What was handed out, oldest first.
+    /// Ids of the items returned so far, oldest first.
     handed_out: VecDeque<u64>,
-    /// How often each may still come again in this stream.
+    /// How many times each id may still be replayed in this stream.
     expected: HashMap<u64, u32>,
 }
 
 impl Seen {
-    /// The stream is opened anew: all that was handed out may come once more.
+    /// Called when the stream is reopened: every item returned so far may be replayed once.
     pub(super) fn restart(&mut self) {
         self.expected.clear();
         for id in &self.handed_out {
@@ -24,7 +23,7 @@ impl Seen {
         }
     }
 
-    /// Whether this one is to be handed out.
+    /// Whether the item is new rather than replayed.
     pub(super) fn is_new(&mut self, id: u64) -> bool {
         if let Some(times) = self.expected.get_mut(&id) {
             *times -= 1;
@@ -50,16 +49,16 @@ mod tests {
     }
 
     #[test]
-    fn a_replay_is_passed_over_and_nothing_else() {
+    fn only_replayed_items_are_skipped() {
         let mut seen = Seen::default();
-        // The same thing twice in one stream is two things.
+        // Two equal items in one stream are both new.
         assert_eq!(handed_out(&mut seen, &[1, 2, 2, 3]), [1, 2, 2, 3]);
         seen.restart();
-        // The oldest is no longer kept; a third 2 is new.
+        // The coordinator has dropped the oldest item; a third 2 is new.
         assert_eq!(handed_out(&mut seen, &[2, 2, 3, 2, 4]), [2, 4]);
         seen.restart();
         assert_eq!(handed_out(&mut seen, &[2, 2, 3, 2, 4]), Vec::<u64>::new());
-        // Cut in the middle of the replay, and again.
+        // The connection breaks repeatedly in the middle of the replay.
         seen.restart();
         assert_eq!(handed_out(&mut seen, &[2, 2]), Vec::<u64>::new());
         seen.restart();

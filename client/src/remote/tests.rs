@@ -1,5 +1,4 @@
-//! The client against a fake coordinator: what errors become, when a call is made again, streams over lost connections,
-//! and waits.
+//! Tests the client against a fake coordinator: error mapping, retries, streams over lost connections, and waits.
 
 mod tls;
 
@@ -30,7 +29,7 @@ fn submit() -> SubmitRequest {
     SubmitRequest { name: "pumps".into(), ..SubmitRequest::default() }
 }
 
-/// A URL at which nobody listens: a port that the system never gives out, of a service that is long gone.
+/// A URL where nothing listens: the port belongs to an obsolete service and is never assigned by the system.
 const NOBODY: &str = "http://127.0.0.1:1";
 
 /// How often each method was called.
@@ -43,7 +42,7 @@ fn counts(world: &World) -> BTreeMap<&'static str, usize> {
 }
 
 #[tokio::test]
-async fn other_machines_are_refused_without_encryption_unless_told_otherwise() {
+async fn plain_http_to_other_machines_requires_insecure() {
     let error = Client::connect("http://10.1.2.3:7070", false).map(|_| ()).expect_err("refused");
     assert!(error.code == Code::Invalid && error.message.contains("--insecure"), "{error}");
     Client::connect("http://10.1.2.3:7070", true).expect("as asked");
@@ -123,7 +122,7 @@ async fn waiting_ends_with_a_job_that_has_ended_and_at_the_limit() {
 }
 
 #[tokio::test]
-async fn waiting_outlives_a_coordinator_that_is_away_for_a_while() {
+async fn waiting_survives_temporarily_unreachable_coordinator() {
     let fake = Fake::start(pumps);
     let client = client(&fake);
     let away = Status::unavailable("shutting down");
@@ -140,14 +139,14 @@ async fn waiting_outlives_a_coordinator_that_is_away_for_a_while() {
         .await
         .expect("the error passes");
     assert!(matches!(found, Waited::Done(_)));
-    // But not one that was never there.
+    // A coordinator that never answered is not waited for.
     fake.change(|world| world.failures.push_back(away));
     let error = client.wait_for("pumps", &["RUNNING"], None).await.expect_err("the first look fails");
     assert_eq!(error.code, Code::Unavailable);
 }
 
 #[tokio::test]
-async fn a_limit_holds_while_a_look_hangs() {
+async fn time_limit_holds_while_a_poll_hangs() {
     let fake = Fake::start(pumps);
     let mut looks = 0;
     let found = client(&fake)
@@ -181,7 +180,7 @@ async fn next(events: &mut Follow<JobEvent>) -> u64 {
 }
 
 #[tokio::test]
-async fn events_go_on_where_a_lost_connection_cut_them() {
+async fn events_resume_after_lost_connection() {
     let mut fake = Fake::start(|world| {
         pumps(world);
         (1..=5).for_each(|n| world.event(n, "STATE", "same words"));
@@ -192,7 +191,7 @@ async fn events_go_on_where_a_lost_connection_cut_them() {
         assert_eq!(next(&mut events).await, sequence);
     }
     assert_eq!(counts(&fake.world())["watch_events"], 4, "three streams were cut");
-    // The whole process goes, and its successor has one event more and has forgotten the first.
+    // The coordinator restarts. The new process has one more event and has lost the first.
     fake.stop();
     fake.change(|world| {
         world.events.remove(0);
@@ -200,7 +199,7 @@ async fn events_go_on_where_a_lost_connection_cut_them() {
     });
     fake.restart();
     assert_eq!(next(&mut events).await, 6);
-    // A successor that begins to count again has something new to say.
+    // Events of a new coordinator that restarts its numbering count as new.
     fake.stop();
     fake.change(|world| {
         world.events.clear();
@@ -239,7 +238,7 @@ async fn log_lines_come_once_though_they_have_no_numbers() {
     }
     let expected = [(1, "w1"), (1, "w1"), (1, "w2"), (2, "w1")].map(|(at, worker)| (at, worker.to_string()));
     assert_eq!(found, expected);
-    // Going on with another stream of the same.
+    // Continue with a new request for the same log.
     fake.change(|world| world.log(3, "w1", "more"));
     let request = LogsRequest { job: "pumps".into(), worker: String::new(), follow: true };
     let line = logs.go_on_with(request).next().await.expect("no error").expect("a line");

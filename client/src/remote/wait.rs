@@ -1,5 +1,5 @@
-//! Waiting for something to become true in the cluster: look, pause, look again, until it is so or the limit is
-//! reached. Polling outlives every connection and every change of leader, and costs one small call twice a second.
+//! Polls the cluster until a condition holds or a time limit is reached. Polling survives lost connections and leader
+//! changes, and costs two small calls per second.
 
 use super::{Client, PAUSE_MIN, longer};
 use ef_proto::error::{Code, Error};
@@ -8,27 +8,27 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// How long a coordinator that has answered once may be away before waiting for it is given up.
+/// How long a coordinator that has answered before may be unreachable until the wait fails.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Longer than anybody waits, and short enough to be added to a time.
+/// Effectively unlimited, but small enough to add to an `Instant`.
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
 
-/// How a wait ended, with what was seen last.
+/// How a wait ended, with the last observed value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Waited<T> {
     Done(T),
     Limit(T),
 }
 
-/// Whether an error is one of the moment.
+/// Whether an error is transient.
 pub(super) fn passes(error: &Error) -> bool {
     matches!(error.code, Code::Unavailable | Code::NotLeader)
 }
 
 impl Client {
-    /// Looks until `look` breaks with what it has found. At the limit the last thing seen is returned; an error only if
-    /// the first look fails, or a coordinator stays away, or it answers with an error that does not pass.
+    /// Polls until `look` returns `Break`. At the time limit, returns the last observed value. Fails only if the first
+    /// poll fails, the coordinator stays unreachable, or it returns a permanent error.
     pub async fn until<T>(
         &self,
         limit: Option<Duration>,
@@ -39,7 +39,7 @@ impl Client {
         let mut answered = Instant::now();
         let mut pause = PAUSE_MIN;
         loop {
-            // The first look takes as long as it must, so that there is something to return.
+            // The first poll has no time limit, so that there is always a value to return.
             let found = match last {
                 None => look(self).await,
                 Some(last) => match timeout_at(deadline, look(self)).await {
@@ -61,14 +61,15 @@ impl Client {
         }
     }
 
-    /// Until the job is in one of these states, or in one that it never leaves.
+    /// Waits until the job is in one of `states` or in a terminal state.
     pub async fn wait_for(&self, job: &str, states: &[&str], limit: Option<Duration>) -> Result<Waited<Job>, Error> {
-        // A name stands for another job as soon as the one meant has ended.
+        // Switch to the id after the first poll: once the job has ended, its name may refer to another job.
         let mut id = job.to_string();
         self.until(limit, async |client| {
             let description = client.describe_job(JobRequest { job: id.clone() }).await?;
-            let job =
-                description.job.ok_or_else(|| Error::corrupt(format!("job `{id}` was described without itself")))?;
+            let job = description
+                .job
+                .ok_or_else(|| Error::corrupt(format!("the description of job `{id}` has no `job` field")))?;
             id.clone_from(&job.id);
             let there = states.contains(&job.state.as_str()) || super::ENDED.contains(&job.state.as_str());
             Ok(if there { Break(job) } else { Continue(job) })
@@ -76,7 +77,7 @@ impl Client {
         .await
     }
 
-    /// Until the savepoint is complete, has failed or is gone.
+    /// Waits until the savepoint has completed, failed or been deleted.
     pub async fn wait_savepoint(&self, id: &str, limit: Option<Duration>) -> Result<Waited<Savepoint>, Error> {
         self.until(limit, async |client| {
             let savepoint = client.get_savepoint(SavepointRequest { savepoint: id.into() }).await?;

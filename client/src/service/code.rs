@@ -1,14 +1,14 @@
-//! Memory that the program's own code takes. A start runs through much code that is not needed again, and its pages would
-//! stay with the process until the machine runs short of memory.
+//! Reduces the resident memory of the binary's code. Startup touches much code that is never needed again, and those
+//! pages would stay resident until the machine runs short of memory.
 
 use std::ffi::{c_int, c_void};
 use std::time::Duration;
 
-/// The pauses before the pages are given back. A small job has started after the first, a service with its jobs after the second.
+/// Delays before the pages are released. A small job has started after the first, a service and its jobs after the second.
 const PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(2)];
 
-/// Gives back the pages of code and constants that the start has read. Those that the process still needs come back from the
-/// file cache. For EdgeFlow's own programs only: another one may have changed its code in memory.
+/// Releases the pages of code and constants that startup has touched. Pages that are still needed are reloaded from the
+/// page cache. Only for EdgeFlow's own binaries: another application may have modified its code in memory.
 pub fn release_after_start() {
     let work = || {
         for pause in PAUSES {
@@ -16,7 +16,7 @@ pub fn release_after_start() {
             release();
         }
     };
-    // Without the thread the pages stay.
+    // If the thread cannot be spawned, the pages just stay resident.
     let _ = std::thread::Builder::new().name("release".into()).spawn(work);
 }
 
@@ -25,7 +25,7 @@ fn release() {
     unsafe { libc::dl_iterate_phdr(Some(release_file), std::ptr::null_mut()) };
 }
 
-/// The loader calls this for the program and for each of its libraries.
+/// The loader calls this for the executable and for each shared library.
 unsafe extern "C" fn release_file(file: *mut libc::dl_phdr_info, _: usize, _: *mut c_void) -> c_int {
     // SAFETY: the description and its headers are valid during the call.
     let (file, headers) = unsafe { (&*file, std::slice::from_raw_parts((*file).dlpi_phdr, (*file).dlpi_phnum.into())) };

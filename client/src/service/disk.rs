@@ -1,5 +1,5 @@
-//! The disk of a service: what its data directory takes, a reserve for the next start, and how long there is room for rows
-//! that wait for the cloud.
+//! Monitors the disk of a service: the size of its data directory, a reserve for the next start, and how long the free
+//! space lasts for rows buffered for the cloud.
 
 use crate::show::human::age;
 use crate::summary;
@@ -12,36 +12,36 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A service that begins writes some small files, and makes more room itself where its own rows have taken it.
+/// Free space needed at startup for a few small files. After that the service can free space that its own rows occupy.
 const START_BYTES: u64 = 256 << 10;
-/// A file that gives way when the disk is full: this part of it, within these bounds. A quarter is for the service that runs, the
-/// rest for its next start.
+/// A file whose space is released when the disk is full. Its size is 1/`RESERVE_PART` of the disk, within the bounds
+/// below. A quarter is for the running service, the rest for its next start.
 const RESERVE: &str = "reserve";
 const RESERVE_PART: u64 = 32;
 const RESERVE_MIN: u64 = 1 << 20;
 const RESERVE_MAX: u64 = 4 << 20;
 
-/// `--disk` cannot be less.
+/// Minimum value of `--disk`.
 const LIMIT_MIN: u64 = 32 << 20;
 
-/// Between two looks at what is free.
+/// Interval between checks of the free space.
 const LOOK: Duration = Duration::from_secs(1);
-/// Looks between two measurements of what the directory takes, and between two notes of the rate.
+/// Number of checks between measurements of the directory size (`MEASURE`) and between updates of the write rate (`NOTE`).
 const MEASURE: u32 = 10;
 const NOTE: u32 = 60;
-/// The rate is the mean of so many hours, and counts from the first minute on.
+/// The write rate is averaged over this many hours, and is valid after the first minute.
 const RATE_HOURS: f64 = 24.0;
 const RATE_HOURS_MIN: f64 = 1.0 / 60.0;
-/// What lasts less is a warning.
+/// A warning is logged if the free space lasts less than this.
 const DAY_MS: u64 = 86_400_000;
 
 /// How fast rows for the cloud are written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Rate {
     bytes_per_hour: f64,
-    /// That it is the mean of.
+    /// The number of hours that the average covers.
     hours: f64,
-    /// After which the first log reaches its own limit.
+    /// Time until the first table's log reaches its own size limit.
     #[serde(default)]
     log_lasts_ms: Option<u64>,
 }
@@ -54,24 +54,24 @@ impl Rate {
         }
     }
 
-    /// For the log of a site, and whether it is a warning: there is room for less than a day.
+    /// Returns a log message on how long `left` bytes will last, and whether it is a warning (less than a day).
     fn says(&self, left: u64) -> (String, bool) {
         let lasts_ms = |per_hour: f64| (left as f64 / per_hour * 3.6e6) as u64;
-        let room = format!("the disk has room for {} of rows that wait for the cloud", summary::bytes(left));
+        let room = format!("the disk has space for {} of rows that wait for the cloud", summary::bytes(left));
         if left == 0 {
-            return ("the disk has no room for rows that wait for the cloud".into(), true);
+            return ("the disk has no space for rows that wait for the cloud".into(), true);
         }
         if self.hours < RATE_HOURS_MIN {
             let [fast, slow] = [1e6, 1e4].map(|bytes| age(lasts_ms(bytes * 3600.0)));
-            let each = "each output keeps 'offline.max-size' of them, 1 gb unless its table says more";
+            let each = "each output keeps 'offline.max-size' of them, 1 gb unless its table sets more";
             let each = if left > BridgeSink::LOG_BYTES { format!("; {each}") } else { String::new() };
             return (format!("{room}: {fast} at 1 MB a second, {slow} at 10 kB{each}"), false);
         }
         if self.bytes_per_hour < 1.0 {
-            return (format!("{room}; none came lately"), false);
+            return (format!("{room}; none arrived recently"), false);
         }
         let disk_ms = lasts_ms(self.bytes_per_hour);
-        let said = format!("{room}: {} as they came lately", age(disk_ms));
+        let said = format!("{room}: {} at the recent rate", age(disk_ms));
         match self.log_lasts_ms.filter(|log_ms| *log_ms < disk_ms) {
             None => (said, disk_ms < DAY_MS),
             Some(log_ms) => {
@@ -86,12 +86,12 @@ pub struct Disk {
     pub room: Room,
     reserve_bytes: u64,
     rate: Rate,
-    /// Bytes that the rate has counted.
+    /// Bytes already included in the rate.
     counted: u64,
 }
 
 impl Disk {
-    /// Makes room for the start, if there is none. `limit`: `--disk`.
+    /// Deletes the reserve if there is no space to start. `limit` is the value of `--disk`.
     pub fn open(data_dir: &Path, limit: Option<&str>) -> Result<Disk, Error> {
         let unavailable = |e: io::Error| {
             let what = format!("cannot use the data directory `{}`: {e}", data_dir.display());
@@ -110,8 +110,8 @@ impl Disk {
             }
             if is_full() {
                 let what = format!(
-                    "no room on the disk of `{}`: make 1 MB free (it needs that to begin, and makes more itself where its own \
-                     rows have taken it)",
+                    "no space on the disk of `{}`: make 1 MB free (the service needs that to start, and then \
+                     frees the space that its own rows occupy)",
                     data_dir.display()
                 );
                 return Err(Error::new(Code::Unavailable, what));
@@ -131,7 +131,7 @@ impl Disk {
         Ok(disk)
     }
 
-    /// How long it lasts, into the log.
+    /// Logs how long the free space will last.
     pub fn tell(&self) {
         match self.rate.says(self.room.left(Need::Uplink, u64::MAX)) {
             (what, true) => tracing::warn!("{what}"),
@@ -139,7 +139,7 @@ impl Disk {
         }
     }
 
-    /// Measures as long as the process lives.
+    /// Monitors the disk for the lifetime of the process.
     pub async fn watch(mut self) {
         for looks in 1u32.. {
             tokio::time::sleep(LOOK).await;
@@ -161,7 +161,8 @@ impl Disk {
         }
     }
 
-    /// Without room the replicated log waits, and with it the checkpoints that make some.
+    /// Shrinks the reserve if the disk is full. Otherwise the replicated log would block, and with it the checkpoints
+    /// that free space.
     fn yield_reserve(&self) {
         if ef_store::writable(&self.data_dir).is_none_or(|free| free >= START_BYTES) {
             return;
@@ -169,21 +170,21 @@ impl Disk {
         let rest = self.reserve_bytes / 4 * 3;
         let reserve = File::options().write(true).open(self.data_dir.join(RESERVE));
         let is_whole = |file: &File| file.metadata().is_ok_and(|file| file.len() > rest);
-        // Without one there is nothing to give.
+        // A missing or already shrunk reserve has nothing to release.
         if reserve.is_ok_and(|file| is_whole(&file) && file.set_len(rest).is_ok()) {
             tracing::warn!("the disk of `{}` is full; part of its reserve is used", self.data_dir.display());
         }
     }
 
     fn measure(&mut self) {
-        // What cannot be read now is read the next time.
+        // Ignore read errors; the next measurement tries again.
         let taken = |path: &Path| ef_store::taken(path).unwrap_or_default();
         let all = if self.room.is_limited() { taken(&self.data_dir) } else { 0 };
         self.room.measured(all, taken(&self.data_dir.join("state")));
         let reserve = self.data_dir.join(RESERVE);
         let there = reserve.metadata().map_or(0, |file| file.len());
         if there < self.reserve_bytes && self.room.left(Need::Uplink, u64::MAX) > self.reserve_bytes {
-            // Written, because a file with a hole takes no room.
+            // Write actual zeros, because a sparse file reserves no space.
             let written = std::fs::write(&reserve, vec![0; self.reserve_bytes as usize]);
             if let Err(error) = written {
                 tracing::debug!("there is no reserve for the next start yet: {error}");
@@ -198,12 +199,12 @@ impl Disk {
         self.rate.log_lasts_ms = self.room.take_log_lasts_ms().or(self.rate.log_lasts_ms);
         let (path, aside) = (self.data_dir.join("rate.json"), self.data_dir.join("rate.json.new"));
         let rate = serde_json::to_vec(&self.rate).expect("plain numbers");
-        // It is a guess, and may be lost.
+        // The rate is only an estimate, so write errors are ignored.
         let _ = std::fs::write(&aside, rate).and_then(|()| std::fs::rename(&aside, &path));
     }
 }
 
-/// `--disk`: a size, or a share of the disk.
+/// Parses `--disk`: a size, or a percentage of the disk.
 fn parse_limit(text: &str, disk_bytes: u64) -> Result<u64, Error> {
     parse_state_memory(text, disk_bytes).filter(|bytes| *bytes >= LIMIT_MIN).ok_or_else(|| {
         Error::invalid(format!(
@@ -217,13 +218,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn start_says_how_long_the_disk_lasts() {
+    fn start_logs_how_long_the_disk_lasts() {
         let mut rate = Rate::default();
         let (said, is_warning) = rate.says(17_200_000_000);
         let guess = "17.2 GB of rows that wait for the cloud: 4h46m at 1 MB a second, 19d at 10 kB; each output keeps";
         assert!(said.contains(guess) && !is_warning, "{said}");
         assert!(rate.says(172_000_000).0.ends_with(": 2m52s at 1 MB a second, 4h46m at 10 kB"));
-        // 60 MB an hour; then a day with twice as many.
+        // 60 MB per hour, then a day at twice that rate.
         (0..60).for_each(|_| rate.add(1_000_000, 1.0 / 60.0));
         assert!((rate.bytes_per_hour - 60e6).abs() < 1.0 && (rate.hours - 1.0).abs() < 1e-9, "{rate:?}");
         assert_eq!(rate.says(17_300_000_000).0.rsplit(": ").next(), Some("12d as they came lately"));
@@ -231,7 +232,7 @@ mod tests {
         assert!((110e6..120e6).contains(&rate.bytes_per_hour), "{rate:?}");
         let (said, is_warning) = rate.says(240_000_000);
         assert!(is_warning && said.ends_with("as they came lately"), "{said}");
-        // A table may have less than the disk.
+        // A table's limit may be lower than the free disk space.
         rate.log_lasts_ms = Some(17 * 3_600_000);
         let (said, is_warning) = rate.says(17_300_000_000);
         assert!(

@@ -1,5 +1,5 @@
-//! A process that keeps its jobs in a data directory and has one worker: `efctl serve`, or a program that is a device of a fleet.
-//! The caller starts the coordinator.
+//! A process with one worker that stores its jobs in a data directory: `efctl serve`, or a standalone binary that is a
+//! device of a fleet. The caller starts the coordinator.
 
 mod code;
 mod disk;
@@ -24,11 +24,12 @@ use std::time::Duration;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// For the project's own tests: publish before the checkpoint has completed; sources do not go back to their checkpoint.
+/// Variables that inject bugs for EdgeFlow's own tests: sinks publish before the checkpoint has completed; sources do
+/// not rewind to their checkpoint.
 pub const TEST_COMMIT_EARLY: &str = "EDGEFLOW_TEST_COMMIT_BEFORE_COMPLETION";
 const TEST_SKIP_REPLAY: &str = "EDGEFLOW_TEST_SKIP_REPLAY";
 
-/// Prepares a process that runs jobs: it gets all the descriptors that it may have, and gives back the memory of its start.
+/// Prepares a process for running jobs: raises its open file limit to the maximum, and releases memory used only at startup.
 pub fn prepare_process() {
     code::release_after_start();
     match ef_store::raise_descriptors() {
@@ -50,16 +51,16 @@ pub fn run(runtime: &mut Builder, service: impl Future<Output = Result<(), Error
     })
 }
 
-/// The flags of a service's worker.
+/// Resource limits of a service's worker, from its flags.
 pub struct Budget<'a> {
     pub memory: Option<&'a str>,
     pub disk: Option<&'a str>,
-    /// None: four for each core.
+    /// None: four slots per core.
     pub slots: Option<u32>,
 }
 
 pub struct Service {
-    /// Names this start.
+    /// Random id of this run of the process.
     pub nonce: u64,
     clock: Arc<Clock>,
     logs: Logs,
@@ -71,12 +72,12 @@ pub struct Service {
 }
 
 impl Service {
-    /// Takes the data directory. From now on signals are heard.
+    /// Opens and locks the data directory, and installs the signal handlers.
     pub fn open(data_dir: &Path, budget: Budget<'_>, clock: Arc<Clock>, logs: Logs) -> Result<Service, Error> {
         let handler =
             |kind| signal(kind).map_err(|e| Error::new(Code::Unavailable, format!("cannot handle signals: {e}")));
         let signals = [handler(SignalKind::terminate())?, handler(SignalKind::interrupt())?];
-        // With a handler a file that may grow no further is an error of the write, and not the end of the process.
+        // With a SIGXFSZ handler, exceeding the file size limit fails the write instead of killing the process.
         drop(handler(SignalKind::from_raw(libc::SIGXFSZ))?);
         let memory_bytes = config::memory_bytes(budget.memory, resources::machine_memory_bytes())?;
         let disk = Disk::open(data_dir, budget.disk)?;
@@ -87,7 +88,7 @@ impl Service {
         Ok(Service { nonce: nonce(), clock, logs, home, disk: Some(disk), memory_bytes, slots, signals })
     }
 
-    /// Watches the disk from now on. A site also logs how long the room for its rows lasts.
+    /// Starts monitoring the disk. A site also logs how long the free space for its rows will last.
     pub fn watch_disk(&mut self, parent: Option<&Parent>) {
         let Some(disk) = self.disk.take() else { return };
         if parent.is_some() {
@@ -101,7 +102,8 @@ impl Service {
         Clocks { steady: Arc::new(move || time.steady_ms()), wall: Arc::new(move || wall.now_ms().max(0) as u64) }
     }
 
-    /// Runs the worker in the coordinator's place until a signal comes, or the coordinator `fails`.
+    /// Runs the worker in the coordinator's tier and site until a signal arrives or `fails` reports that the
+    /// coordinator has failed.
     pub async fn work(
         self,
         (config, handle): (&Config, Handle),
@@ -154,7 +156,7 @@ impl Service {
         });
         let left = ended.await?;
         if left > 0 {
-            tracing::warn!("the tasks of {left} deployments have not left; they end with the process");
+            tracing::warn!("the tasks of {left} deployments have not stopped; they end with the process");
         }
         failure.map_or(Ok(()), Err)
     }

@@ -1,4 +1,4 @@
-//! Tables of tokens, members and changes, and the cluster's authority, as a person reads them.
+//! Formats tokens, members, the audit log and the cluster's certificate authority.
 
 use super::describe::Page;
 use super::human::{self, NOTHING, age, or_nothing, since, timestamp};
@@ -6,8 +6,8 @@ use super::table::{Cell, Table, fixed, moving};
 use ef_proto::wire::generated::access::{Authority, Caller, Member, Token};
 use serde_json::Value;
 
-/// A row for each item, known by its first two cells. Only a wide table has more than `narrow` columns; they are those of the
-/// default item.
+/// Builds a table with one row per item, keyed by its first two cells. Unless `wide`, only the first `narrow` columns
+/// are shown. The headings are taken from the default item's row.
 fn table<T: Default>(items: &[T], narrow: usize, wide: bool, row: impl Fn(&T) -> Vec<Cell>) -> Table {
     let cells = |item: &T| row(item).into_iter().take(if wide { usize::MAX } else { narrow });
     let mut table = Table::new(cells(&T::default()).map(|(column, _)| column).collect());
@@ -18,7 +18,7 @@ fn table<T: Default>(items: &[T], narrow: usize, wide: bool, row: impl Fn(&T) ->
     table
 }
 
-/// How long something is still valid.
+/// Formats the time until expiry.
 fn left(now_ms: u64, expires_at_ms: u64) -> String {
     if expires_at_ms == 0 { NOTHING.into() } else { age(expires_at_ms.saturating_sub(now_ms)) }
 }
@@ -60,17 +60,17 @@ pub fn members(members: &[Member], now_ms: u64, wide: bool) -> Table {
     })
 }
 
-/// Lines of the record of changes: the number and the stored text of each.
+/// Formats audit log lines, each given as its number and its stored text.
 pub fn audit(lines: &[(u64, String)], wide: bool) -> Table {
     table(lines, 5, wide, |(number, text)| {
-        // A line that does not read back is shown without its cells, and told as a fault.
+        // An unparsable line is shown with empty cells; it is reported separately as a fault.
         let line: Value = serde_json::from_str(text).unwrap_or_default();
         let cell = |name: &str| match &line[name] {
             Value::Null => NOTHING.into(),
             Value::String(text) => or_nothing(text),
             other => other.to_string(),
         };
-        // What the caller wanted, where one kind of decision stands for several.
+        // If one kind of decision covers several actions, the call names the requested action after a slash.
         let call = cell("call");
         let (call, what) =
             call.split_once('/').map_or((call.clone(), cell("what")), |(call, what)| (call.into(), what.into()));
@@ -106,7 +106,7 @@ pub fn authority(authority: &Authority, now_ms: u64) -> String {
     page.into()
 }
 
-/// What a person may do, in words.
+/// Describes the caller's permissions.
 pub fn rights(caller: &Caller) -> String {
     let may = match caller.role.as_str() {
         "viewer" => "may look at",
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_text_is_not_shown_as_another_parallelism() {
+    fn new_revision_is_not_shown_as_rescale() {
         let line =
             |call: &str| format!(r#"{{"index":7,"at_ms":0,"who":"anna","call":"{call}","what":"rescale","on":"hot"}}"#);
         let shown = audit(&[(1, line("3f")), (2, line("40/replace"))], true).to_string();
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_tell_uses_and_time_left() {
+    fn tokens_show_uses_and_time_left() {
         let token = |id: &str, state: &str, used, uses_left, expires_at_ms| Token {
             id: id.into(),
             role: "worker".into(),

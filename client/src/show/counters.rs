@@ -1,9 +1,9 @@
-//! Counters as a person reads them: the same words on each screen, for each counter of the table.
+//! Formats counters, so that each has the same name and unit in every view.
 
 use super::human::{count, duration, size};
 use ef_proto::counters::{Counter, Counts, Unit};
 
-/// `late rows 12, lost bytes 3.4kB`: those that are not 0, and that `wanted` takes.
+/// Formats the non-zero counters that `wanted` accepts, such as `late rows 12, lost bytes 3.4kB`.
 pub fn shown(counts: &Counts, wanted: impl Fn(Counter) -> bool) -> String {
     let each = counts.iter().filter(|(counter, _)| wanted(*counter));
     each.map(|(counter, value)| format!("{counter} {}", amount(counter, value))).collect::<Vec<_>>().join(", ")

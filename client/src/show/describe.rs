@@ -1,4 +1,4 @@
-//! Descriptions as kubectl prints them: names and values, then tables, one section below the other.
+//! Descriptions in the style of `kubectl describe`: a list of fields, followed by sections and tables.
 
 use super::counters::shown;
 use super::human::{age, duration, or_nothing, size, timestamp};
@@ -10,7 +10,7 @@ use ef_proto::wire::generated::control::{
 };
 use std::fmt::{Display, Write};
 
-/// Counters that the table of operators has columns for.
+/// The counters that have a column in the operator table.
 const COLUMNS: [Counter; 6] = [
     Counter::RowsIn,
     Counter::RowsOut,
@@ -23,7 +23,7 @@ const COLUMNS: [Counter; 6] = [
 /// How many of a job's events are shown; `efctl events` has all.
 const EVENTS_SHOWN: usize = 20;
 
-/// Grows by sections.
+/// Builds the text of a description, section by section.
 #[derive(Default)]
 pub(super) struct Page(String);
 
@@ -34,11 +34,11 @@ impl From<Page> for String {
 }
 
 impl Page {
-    /// `Name:   value`, the values below each other.
+    /// Appends `Name:   value` lines with aligned values.
     pub(super) fn fields<const N: usize>(&mut self, fields: [(&str, String); N]) {
         let width = fields.iter().map(|(name, _)| name.len() + 1).max().unwrap_or(0) + 2;
         for (name, value) in fields {
-            // A value of several lines stays in its column.
+            // Indent the continuation lines of a multi-line value.
             let value = value.trim_end().replace('\n', &format!("\n{:width$}", ""));
             let _ = writeln!(self.0, "{:<width$}{value}", format!("{name}:"));
         }
@@ -59,7 +59,7 @@ impl Page {
     }
 }
 
-/// A point in time and how long ago it was.
+/// Formats a timestamp together with its age.
 pub(super) fn moment(now_ms: u64, at_ms: u64) -> String {
     if at_ms == 0 {
         return or_nothing("");
@@ -68,7 +68,7 @@ pub(super) fn moment(now_ms: u64, at_ms: u64) -> String {
 }
 
 pub fn event(event: &JobEvent) -> String {
-    // One line each, whatever the message holds.
+    // Keep each event on one line, even if its message contains line breaks.
     let message = event.message.replace(char::is_control, " ");
     format!("{}  {:<10}  {message}", timestamp(event.at_ms), event.kind)
 }
@@ -117,10 +117,10 @@ pub fn job(description: &JobDescription, now_ms: u64) -> String {
         page.section("Configuration", config.join("\n"));
     }
     if let Some(backlog) = backlog {
-        page.section("Waits for the place above", sites::waiting(backlog, now_ms));
+        page.section("Backlog for the parent", sites::waiting(backlog, now_ms));
     }
     page.table("Operators", &views::operators(operators, now_ms));
-    // What has no column.
+    // List the counters that have no column in the table.
     let others = |counter: Counter| !matches!(counter.kind(), Kind::Time) && !COLUMNS.contains(&counter);
     let counted = operators.iter().map(|operator| (&operator.name, shown(&Counts::from(&operator.counters), others)));
     let counted = counted.filter(|(_, counted)| !counted.is_empty());
@@ -138,7 +138,7 @@ pub fn job(description: &JobDescription, now_ms: u64) -> String {
     page.0
 }
 
-/// What people are told of, with that of the job's sites.
+/// Formats the job's counters of this kind, including those of its sites.
 fn told(job: &Job, kind: Kind) -> String {
     let counts = job.losses.as_ref().map(Losses::counts).unwrap_or_default();
     or_nothing(&shown(&counts, |counter| counter.kind() == kind))
@@ -149,7 +149,7 @@ fn slowest_task(task: &SlowestTask) -> String {
     format!("{} ({}) in checkpoint {}: {parts}", task.name, task.index, task.epoch)
 }
 
-/// What a job runs, and what became of the last replacement unless it runs that.
+/// The job's current revision, and the state of the last replacement if that is not running.
 fn revision(job: &Job) -> String {
     match &job.replacement {
         Some(last) if last.state != "RUNNING" => {
@@ -181,7 +181,7 @@ pub fn worker(description: &WorkerDescription, now_ms: u64) -> String {
     page.0
 }
 
-/// A checkpoint, or a savepoint's content.
+/// Describes the state stored in a checkpoint or savepoint.
 pub fn state(state: &StateDescription, now_ms: u64) -> String {
     let mut page = Page::default();
     page.fields([
@@ -207,7 +207,7 @@ pub fn state(state: &StateDescription, now_ms: u64) -> String {
     page.0
 }
 
-/// A savepoint's own fields; what it holds is [`state`].
+/// Describes a savepoint's metadata. [`state`] describes its contents.
 pub fn savepoint(savepoint: &Savepoint, now_ms: u64) -> String {
     let mut page = Page::default();
     let took = match savepoint.completed_at_ms {
@@ -232,7 +232,7 @@ mod tests {
     };
 
     #[test]
-    fn values_stand_below_each_other_and_stay_in_their_column() {
+    fn values_are_aligned_even_if_multi_line() {
         let mut page = Page::default();
         page.fields([("Id", "a".into()), ("Reason", "first\nsecond\n".into())]);
         page.section("Plan", "tree\n\n  leaf\n");
@@ -254,7 +254,7 @@ Tasks:
     }
 
     #[test]
-    fn a_job_tells_all_that_is_known_of_it() {
+    fn job_description_shows_all_fields() {
         let description = JobDescription {
             job: Some(Job {
                 id: "pumps-1".into(),
@@ -305,7 +305,7 @@ Tasks:
     }
 
     #[test]
-    fn workers_and_states_tell_what_they_hold() {
+    fn worker_and_state_descriptions_list_their_contents() {
         let description = WorkerDescription {
             worker: Some(Worker {
                 id: "w1".into(),

@@ -1,13 +1,13 @@
-//! Ages, times, sizes and counts as a person reads them in a table: short, without blanks, so that `awk` still finds
-//! its columns. Pure; the caller knows what time it is.
+//! Formats ages, times, sizes and counts for tables: short and without spaces, so that `awk` can split the columns. No
+//! I/O; the caller passes the current time.
 
 use crate::summary;
 use chrono::{DateTime, SecondsFormat};
 
-/// What stands in a table where there is nothing to say.
+/// Placeholder for an empty table cell.
 pub const NOTHING: &str = "-";
 
-/// As kubectl writes ages: `42s`, `5m32s`, `47m`, `3h5m`, `17h`, `2d3h`, `45d`, `2y`. The longer, the coarser.
+/// Formats an age as kubectl does: `42s`, `5m32s`, `47m`, `3h5m`, `17h`, `2d3h`, `45d`, `2y`. Longer ages are less precise.
 pub fn age(ms: u64) -> String {
     let seconds = ms / 1000;
     let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
@@ -27,12 +27,12 @@ pub fn age(ms: u64) -> String {
     }
 }
 
-/// How long ago `at_ms` was; 0 stands for never. What a faster clock says is in the future was just now.
+/// Formats how long ago `at_ms` was; 0 means never. A time in the future, from a faster clock, counts as now.
 pub fn since(now_ms: u64, at_ms: u64) -> String {
     if at_ms == 0 { NOTHING.into() } else { age(now_ms.saturating_sub(at_ms)) }
 }
 
-/// `87ms`, `1.25s`, and from two minutes on as an age.
+/// Formats a duration as `87ms` or `1.25s`, and from two minutes on like an age.
 pub fn duration(ms: u64) -> String {
     match ms {
         0..1000 => format!("{ms}ms"),
@@ -41,32 +41,32 @@ pub fn duration(ms: u64) -> String {
     }
 }
 
-/// `12.3MB`.
+/// Formats a size, such as `12.3MB`.
 pub fn size(bytes: u64) -> String {
     summary::bytes(bytes).replace(' ', "")
 }
 
-/// `12.3k`.
+/// Formats a count, such as `12.3k`.
 pub fn count(n: u64) -> String {
     summary::count(n).replace(' ', "")
 }
 
-/// Cores, as kubectl writes them: `250m` is a quarter of one.
+/// Formats CPU usage as kubectl does: `250m` is a quarter of a core.
 pub fn cpu(millis: u32) -> String {
     format!("{millis}m")
 }
 
-/// The text, or a dash for none.
+/// The text, or a dash if it is empty.
 pub fn or_nothing(text: &str) -> String {
     if text.is_empty() { NOTHING.into() } else { text.into() }
 }
 
-/// Text of others, such as a name, as part of one line: it can neither end the line nor command the terminal.
+/// Replaces control characters in untrusted text, such as a name, so that it cannot break the line or send terminal escapes.
 pub fn line(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
-/// `2026-11-21T20:38:02.123Z`; a dash for 0.
+/// Formats a timestamp, such as `2026-11-21T20:38:02.123Z`; a dash for 0.
 pub fn timestamp(ms: u64) -> String {
     let time = DateTime::from_timestamp_millis(ms as i64).filter(|_| ms > 0);
     time.map_or_else(|| NOTHING.into(), |time| time.to_rfc3339_opts(SecondsFormat::Millis, true))
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_was_has_no_age_and_what_is_to_come_is_now() {
+    fn zero_time_has_no_age_and_future_time_is_now() {
         assert_eq!(since(5000, 0), "-");
         assert_eq!(since(5000, 2000), "3s");
         assert_eq!(since(5000, 9000), "0s");

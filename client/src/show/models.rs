@@ -1,4 +1,4 @@
-//! Models, their versions and their history, as a person reads them.
+//! Formats models, their versions and their history.
 
 use super::describe::Page;
 use super::human::{self, or_nothing, since, timestamp};
@@ -11,7 +11,7 @@ pub fn state(model: &ModelDescription) -> ModelState {
     model.change.as_ref().and_then(|change| change.state.clone()).unwrap_or_default()
 }
 
-/// A dash for 0, which is no version.
+/// Formats a version number; a dash for 0, which means no version.
 fn number(version: u32) -> String {
     if version == 0 { or_nothing("") } else { version.to_string() }
 }
@@ -42,7 +42,7 @@ pub fn history(changes: &[ModelChange]) -> Table {
     })
 }
 
-/// ``job `alerts` at site `plant-a` ``.
+/// Names the job that uses a model, such as ``job `alerts` at site `plant-a` ``.
 pub fn user(used: &ModelUse) -> String {
     let at = if used.site.is_empty() { String::new() } else { format!(" at site `{}`", used.site) };
     human::line(&format!("job `{}`{at}", used.job))

@@ -1,5 +1,5 @@
-//! Sites as a person sees them: the table of `efctl get sites`, and a site with its jobs. What waits at a site is what the site
-//! said last, and while it is away also what has come since, at the rate of its last hour of work.
+//! Formats sites: the table of `efctl get sites`, and the description of a site and its jobs. A site's backlog is its
+//! last reported value; while the site is offline, it is extrapolated at the rate of the site's last hour of activity.
 
 use super::describe::{Page, moment};
 use super::human::{age, count, or_nothing, since, size};
@@ -50,11 +50,11 @@ fn backlog(site: &Site, jobs: &[SiteJob], now_ms: u64) -> [Cell; 5] {
     ]
 }
 
-/// Rows of one job at the site that is asked.
+/// Formats one job's backlog at the site that answered the request.
 pub(super) fn waiting(backlog: &Backlog, now_ms: u64) -> String {
     let dropped = match backlog.dropped_rows {
         0 => String::new(),
-        rows => format!("; {} were deleted to make room", count(rows)),
+        rows => format!("; {} were deleted to free space", count(rows)),
     };
     match backlog.rows {
         0 => format!("nothing{dropped}"),
@@ -65,7 +65,7 @@ pub(super) fn waiting(backlog: &Backlog, now_ms: u64) -> String {
     }
 }
 
-/// What is lost with a site, as far as it is known.
+/// Describes the data that is lost when a site is deleted, as far as it is known.
 pub fn lost(site: &Site, now_ms: u64) -> String {
     let seen = age(now_ms.saturating_sub(site.seen_at_ms));
     let (Backlog { rows, bytes, .. }, known) = by_now(site, &site.jobs, now_ms);
@@ -74,7 +74,7 @@ pub fn lost(site: &Site, now_ms: u64) -> String {
         format!("; {open} {are} lost, too")
     });
     let rows: String = match rows {
-        // A coordinator that has started anew has not heard from it.
+        // A restarted coordinator has no report from the site yet.
         _ if site.jobs.iter().all(|job| job.state.is_empty()) => "it is not known what waits there".into(),
         1.. if known == Known::About => format!(
             "about {} rows ({}) wait there, if they came as before since it was seen last, {seen} ago; they are lost",
@@ -91,14 +91,14 @@ pub fn lost(site: &Site, now_ms: u64) -> String {
     rows + &windows.unwrap_or_default()
 }
 
-/// Windows whose rows no longer wait, and that have given no results yet.
+/// Windows that have consumed rows but have not emitted results yet.
 fn open_windows(jobs: &[SiteJob]) -> Option<Contents> {
     let held = jobs.iter().flat_map(|job| &job.holdings).flat_map(|holdings| &holdings.operators);
     let open = held.filter_map(|held| held.holds).map(|holds| Contents { rows: 0, ..Contents::from(holds) });
     open.filter(|open| open.windows > 0).reduce(Contents::with)
 }
 
-/// Why a job that is wanted does not run as it should, or makes no progress.
+/// Why a job assigned to the site is not running as it should, or makes no progress.
 fn reason(job: &SiteJob) -> Option<String> {
     let behind = job.revision != job.wanted;
     let state = match job.state.as_str() {
@@ -112,7 +112,7 @@ fn reason(job: &SiteJob) -> Option<String> {
     Some(format!("{}: {state}{why}", job.name))
 }
 
-/// A site, and each of its jobs.
+/// Describes a site and each of its jobs.
 pub fn site(site: &Site, now_ms: u64) -> String {
     let mut page = Page::default();
     page.fields([
@@ -153,7 +153,7 @@ mod tests {
 
     const MB: u64 = 1_000_000;
 
-    /// Seen at 100 s with what has piled up since 80 s.
+    /// An offline site, last seen at 100 s, with a backlog that started at 80 s.
     fn away(bytes: u64, limit_bytes: u64, free_bytes: u64) -> Site {
         let backlog = Backlog { rows: 10, bytes, since_ms: 80_000, limit_bytes, ..Backlog::default() };
         let job = SiteJob { name: "pumps".into(), wanted: 1, backlog: Some(backlog), ..SiteJob::default() };
@@ -165,15 +165,15 @@ mod tests {
     }
 
     #[test]
-    fn a_site_that_is_away_is_full_when_its_log_or_its_disk_is() {
-        // A megabyte a second: 80 s for the rest of the log, of which 30 have passed.
+    fn offline_site_is_full_when_its_log_or_disk_is() {
+        // At 1 MB/s the rest of the log lasts 80 s, of which 30 s have passed.
         assert_eq!(full(&away(20 * MB, 100 * MB, 0), 130_000), Some(50_000));
         assert_eq!(full(&away(20 * MB, 100 * MB, 40 * MB), 130_000), Some(10_000));
         assert_eq!(full(&away(20 * MB, 100 * MB, 40 * MB), 900_000), Some(0));
     }
 
     #[test]
-    fn what_cannot_be_said_is_left_out() {
+    fn unknown_estimates_are_omitted() {
         assert_eq!(full(&Site { state: "CONNECTED".into(), ..away(20 * MB, 100 * MB, 0) }, 130_000), None);
         assert_eq!(full(&away(0, 100 * MB, 40 * MB), 130_000), None);
         let mut short = away(20 * MB, 100 * MB, 0);
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_of_a_site_that_is_away_go_on_to_come() {
+    fn backlog_of_offline_site_keeps_growing() {
         let log = |rows_per_hour| Backlog { rows_per_hour, bytes_per_hour: 100 * rows_per_hour, ..Backlog::default() };
         let shown = |log: Backlog, state: &str| {
             let mut site = away(0, 0, 0);
@@ -196,7 +196,7 @@ mod tests {
         assert_eq!(shown(log(0), "AWAY"), "? ? 120m -");
         let before = Backlog { rows: 10, bytes: 1000, since_ms: 99_000, ..log(0) };
         assert_eq!(shown(before, "AWAY"), "10 1000B 120m -", "a version that says nothing of the rate");
-        // A log takes no more than it may have.
+        // The estimate is capped at the log's size limit.
         let limited = Backlog { limit_bytes: 1_000_000, ..log(19_800) };
         assert_eq!(shown(limited, "AWAY"), "~10.0k ~1000.0kB 120m 0s");
         let mut site = away(0, 0, 0);
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_with_a_site_is_said() {
+    fn deleting_a_site_reports_what_is_lost() {
         let mut site = away(20 * MB, 0, 0);
         assert_eq!(lost(&site, 160_000), "it is not known what waits there");
         site.jobs[0].state = "RUNNING".into();
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn manual_shows_a_site_that_is_away_as_it_is_shown() {
+    fn manual_example_of_offline_site_matches_output() {
         const HOUR: u64 = 3_600_000;
         let now_ms = 10 * HOUR;
         let site = |name: &str, state: &str, seen_at_ms, backlog| {

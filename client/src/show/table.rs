@@ -1,5 +1,5 @@
-//! Tables as kubectl prints them: a header, columns three blanks apart, nothing behind the last. A [`Watched`] table
-//! prints its rows once and then each row again that has changed.
+//! Tables in the style of kubectl: a header, columns three spaces apart, no trailing spaces. A [`Watched`] table prints
+//! all rows once, and then reprints those that change.
 
 use super::human;
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ const GAP: usize = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Column {
     pub name: &'static str,
-    /// Ages and rates: always on the move, so a row has not changed because they have.
+    /// True for ages and rates, which change constantly and so do not count as a change of the row.
     pub volatile: bool,
 }
 
@@ -24,7 +24,7 @@ impl Column {
     }
 }
 
-/// What a row shows in a column.
+/// A column and one row's value in it.
 pub type Cell = (Column, String);
 
 pub fn fixed(name: &'static str, value: impl fmt::Display) -> Cell {
@@ -38,7 +38,7 @@ pub fn moving(name: &'static str, value: impl fmt::Display) -> Cell {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// Tells which thing of the cluster it shows, however that changes.
+    /// Stable identity of the resource that the row shows.
     pub key: String,
     pub cells: Vec<String>,
 }
@@ -54,12 +54,12 @@ impl Table {
         Table { columns, rows: vec![] }
     }
 
-    /// A table that is printed once.
+    /// An empty table without volatile columns.
     pub fn plain(names: &[&'static str]) -> Table {
         Table::new(names.iter().map(|name| Column::new(name)).collect())
     }
 
-    /// A row for each item; its first cell is its key. The columns are those of the default item.
+    /// Builds a table with one row per item, keyed by its first cell. The columns are taken from the default item's row.
     pub fn of<'a, T: Default + 'a>(items: impl IntoIterator<Item = &'a T>, row: impl Fn(&T) -> Vec<Cell>) -> Table {
         let mut table = Table::new(row(&T::default()).into_iter().map(|(column, _)| column).collect());
         for item in items {
@@ -69,7 +69,7 @@ impl Table {
         table
     }
 
-    /// Cells are text of others (names, reasons): a line break in one would break the table.
+    /// Adds a row. Cells contain untrusted text (names, reasons), so line breaks and other control characters are replaced.
     pub fn push(&mut self, key: impl Into<String>, cells: Vec<String>) {
         assert_eq!(cells.len(), self.columns.len(), "a row has a cell for each column");
         let cells = cells.iter().map(|cell| human::line(cell)).collect();
@@ -106,7 +106,7 @@ impl fmt::Display for Table {
     }
 }
 
-/// What has been printed of a table that changes.
+/// Tracks what has been printed of a table that changes over time.
 #[derive(Debug, Default)]
 pub struct Watched {
     header: Vec<String>,
@@ -115,8 +115,7 @@ pub struct Watched {
 }
 
 impl Watched {
-    /// The header at first, and when the table has got other columns. Columns never get narrower, so that later lines stand
-    /// below the first.
+    /// Returns the header on first use and whenever the columns change. Columns never shrink, so that later lines stay aligned.
     fn begin(&mut self, table: &Table) -> String {
         let now = table.widths();
         self.widths.resize(now.len(), 0);
@@ -131,15 +130,15 @@ impl Watched {
         line(&self.header, &self.widths)
     }
 
-    /// The next rows of a list that only grows.
+    /// Formats the next rows of an append-only list.
     pub fn append(&mut self, rows: &Table) -> String {
         let mut text = self.begin(rows);
         text.extend(rows.rows.iter().map(|row| line(&row.cells, &self.widths)));
         text
     }
 
-    /// What to print now: everything at first, later the rows that are new or differ in a column that is not volatile,
-    /// and once more those that have gone, with `GONE` for their state.
+    /// Returns the lines to print: all rows at first, later only those that are new or differ in a non-volatile column.
+    /// Removed rows are printed once more with the state `GONE`.
     pub fn update(&mut self, table: &Table) -> String {
         let mut text = self.begin(table);
         let mut gone = std::mem::take(&mut self.shown);

@@ -1,4 +1,4 @@
-//! The fleet by tier, put together from its workers.
+//! Summarizes the fleet's workers by tier.
 
 use ef_proto::place;
 use ef_proto::wire::generated::control::{Worker, WorkerDescription};
@@ -12,7 +12,7 @@ pub struct Tier {
     pub workers: u32,
     pub workers_ready: u32,
     pub slots: u32,
-    /// Where a job could run: of workers that are ready and not cordoned.
+    /// Free slots of the workers that are ready and not cordoned.
     pub slots_free: u32,
     /// Ids of jobs with tasks in the tier.
     pub jobs: BTreeSet<String>,
@@ -22,7 +22,7 @@ pub fn is_ready(worker: &Worker) -> bool {
     worker.state == "READY"
 }
 
-/// From below: devices first. A tier without workers is left out; one that this version does not know comes last.
+/// Tiers in order from device to cloud. Tiers without workers are omitted; tiers unknown to this version come last.
 pub fn tiers(workers: &[WorkerDescription]) -> Vec<Tier> {
     let mut tiers: Vec<Tier> = vec![];
     for description in workers {
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn tiers_add_up_their_workers_from_below() {
+    fn tiers_sum_their_workers_in_device_to_cloud_order() {
         let mut cordoned = worker("c2", "cloud", "", "READY", &["a"]);
         cordoned.worker.as_mut().expect("made above").cordoned = true;
         let workers = [
@@ -88,7 +88,7 @@ mod tests {
         let (gateway, cloud) = (&found[0], &found[1]);
         assert_eq!((gateway.workers, gateway.workers_ready, gateway.slots, gateway.slots_free), (2, 2, 8, 6));
         assert_eq!((gateway.sites.len(), gateway.jobs.len()), (2, 1));
-        // The lost one's slots and the cordoned one's are no place for a job.
+        // Slots of lost and cordoned workers do not count as free.
         assert_eq!((cloud.workers, cloud.workers_ready, cloud.slots, cloud.slots_free), (3, 2, 12, 3));
         assert_eq!((cloud.sites.len(), cloud.jobs.len()), (0, 2));
     }

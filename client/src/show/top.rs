@@ -1,4 +1,4 @@
-//! The jobs of `efctl top`.
+//! The job table of `efctl top`.
 
 use super::counters::shown;
 use super::human::{count, or_nothing, since, size};
@@ -7,8 +7,8 @@ use super::views::why;
 use ef_proto::counters::{Counter, Counts, Kind};
 use ef_proto::wire::generated::control::{Job, TaskTime};
 
-/// Those that do the most first; those that have ended are not shown. Below the table a line for each job that makes no
-/// progress, and one for each that has counted what has no column: there it would be cut where the terminal ends.
+/// Lists the jobs that have not ended, busiest first. Stall reasons and counters without a column follow the table on
+/// their own lines, because extra columns would be cut off at the terminal's edge.
 pub fn jobs(jobs: &[Job], now_ms: u64) -> String {
     let mut jobs: Vec<&Job> = jobs.iter().filter(|job| !crate::remote::ENDED.contains(&job.state.as_str())).collect();
     jobs.sort_by_key(|job| (std::cmp::Reverse(job.rows_in_per_second), job.id.clone()));
@@ -34,13 +34,13 @@ pub fn jobs(jobs: &[Job], now_ms: u64) -> String {
         ]
     });
     let stand = jobs.iter().filter(|job| !job.waits.is_empty());
-    let stand = stand.map(|job| format!("{} stands still: {}\n", job.name, why(job)));
+    let stand = stand.map(|job| format!("{} is stalled: {}\n", job.name, why(job)));
     let counted = jobs.iter().map(|job| (&job.name, others(job))).filter(|(_, counted)| !counted.is_empty());
     let counted = counted.map(|(name, counted)| format!("{name}: {counted}\n"));
     table.to_string() + &stand.chain(counted).collect::<String>()
 }
 
-/// What was lost, late, doubled or refused, also at sites, and what waits to be read.
+/// Formats the counts of lost, late, duplicate and rejected rows, including those at sites, and the unread input.
 fn others(job: &Job) -> String {
     let mut counts = Counts::from(&job.counters).only(|counter| counter.kind() == Kind::Level);
     counts.add(&job.losses.as_ref().map(|losses| losses.counts()).unwrap_or_default());
@@ -53,7 +53,7 @@ mod tests {
     use ef_proto::wire::generated::control::Losses;
 
     #[test]
-    fn jobs_that_stand_still_say_why_and_all_what_they_lost() {
+    fn stalled_jobs_show_reason_and_all_jobs_show_losses() {
         let job = |waits: &str, late_rows| {
             let (name, reason) = ("hot".into(), "table `a`: no broker".into());
             let losses = Some(Losses { late_rows, ..Losses::default() });

@@ -1,5 +1,5 @@
-//! The tables of `efctl get` and `efctl top`: which columns a job, worker, tier, checkpoint and savepoint have. Wide
-//! tables have all columns of narrow ones, in the same order, and more behind them.
+//! The tables of `efctl get` and `efctl top`: the columns for jobs, workers, tiers, checkpoints and savepoints. A wide
+//! table has the columns of the narrow one, in the same order, followed by more.
 
 use super::human::{age, count, cpu, duration, or_nothing, since, size};
 use super::table::{Table, fixed, moving};
@@ -9,19 +9,19 @@ use ef_proto::wire::generated::control::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A number of which 0 means that there is none.
+/// Formats an epoch; a dash for 0, which means none.
 fn epoch(epoch: u64) -> String {
     if epoch == 0 { or_nothing("") } else { epoch.to_string() }
 }
 
-/// `2/3`: how many of the sites that are to run a part of the job do so.
+/// Formats how many of the job's sites are running their part, such as `2/3`.
 pub fn sites_running(job: &Job) -> String {
     if job.sites == 0 { or_nothing("") } else { format!("{}/{}", job.sites_running, job.sites) }
 }
 
 pub fn jobs(jobs: &[Job], now_ms: u64, wide: bool) -> Table {
     let divided = jobs.iter().any(|job| job.sites > 0);
-    // The column REASON comes without `-o wide` as soon as a job stands still or has failed.
+    // Show the REASON column even without `-o wide` if a job is stalled or has failed.
     let tells = jobs.iter().any(|job| !job.waits.is_empty() || job.state == "FAILED");
     Table::of(jobs, |job| {
         let mut cells = vec![
@@ -57,14 +57,14 @@ pub fn jobs(jobs: &[Job], now_ms: u64, wide: bool) -> Table {
     })
 }
 
-/// Why a job is in its state. Of one that starts again or has failed the first cause says more than the state's own reason;
-/// one that runs, waits for workers or has ended has that behind it.
+/// Why a job is in its state. For a restarting or failed job this is the root cause, which is more informative than the
+/// state's own reason. For a job that runs, waits for workers or has ended otherwise, that cause is outdated.
 pub fn why(job: &Job) -> &str {
     let fails = matches!(job.state.as_str(), "DEPLOYING" | "RESTARTING" | "FAILED");
     if fails && !job.cause.is_empty() { &job.cause } else { &job.reason }
 }
 
-/// `READY,CORDONED`, as kubectl has `Ready,SchedulingDisabled`.
+/// A worker's state, such as `READY,CORDONED`, like kubectl's `Ready,SchedulingDisabled`.
 pub fn worker_state(worker: &Worker) -> String {
     if worker.cordoned { format!("{},CORDONED", worker.state) } else { worker.state.clone() }
 }
@@ -161,7 +161,7 @@ pub fn savepoints(savepoints: &[Savepoint], now_ms: u64, wide: bool) -> Table {
 pub fn operators(operators: &[OperatorStatus], now_ms: u64) -> Table {
     Table::of(operators, |operator| {
         let behind = match operator.watermark_ms {
-            // The ends of time: before the first watermark, and after the last row.
+            // The watermark is `i64::MIN` before the first one is emitted, and `i64::MAX` after the last row.
             None | Some(i64::MIN) => or_nothing(""),
             Some(i64::MAX) => "end".into(),
             Some(watermark) => age((now_ms as i64).saturating_sub(watermark).max(0) as u64),
@@ -201,7 +201,7 @@ pub fn tasks(tasks: &[WorkerTask]) -> Table {
     })
 }
 
-/// Where the state of a savepoint goes in a new plan.
+/// Shows how the state of a savepoint maps to the operators of a new plan.
 pub fn mapping(mapping: &[StateMapping]) -> Table {
     Table::of(mapping, |operator| {
         let width = |parallelism: u32| if parallelism == 0 { or_nothing("") } else { parallelism.to_string() };
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn mapping_says_what_is_left_behind_and_what_starts_empty() {
+    fn mapping_shows_dropped_state_and_empty_operators() {
         let operator = |operator: &str, old, new, starts_empty| StateMapping {
             operator: operator.into(),
             name: "Op".into(),
@@ -332,7 +332,7 @@ c          Op     - -> 4        10B    starts empty
     }
 
     #[test]
-    fn a_watermark_at_an_end_of_time_has_no_age() {
+    fn min_or_max_watermark_has_no_age() {
         let operator = |watermark_ms| OperatorStatus { watermark_ms, ..OperatorStatus::default() };
         let table = operators(&[None, Some(i64::MIN), Some(i64::MAX), Some(5_000), Some(20_000)].map(operator), 10_000);
         let behind: Vec<&str> = table.rows.iter().map(|row| row.cells[8].as_str()).collect();

@@ -1,17 +1,17 @@
-//! JSON values as YAML 1.2 in block style. A string is written plain only where every reader takes it for that very
-//! string, those of YAML 1.1 included, for which `no`, `1:30` and `0o7` are something else; otherwise in double quotes.
+//! Writes JSON values as YAML 1.2 in block style. A string is unquoted only if every parser reads it back unchanged,
+//! including YAML 1.1 parsers, which give `no`, `1:30` and `0o7` other types. All other strings are double-quoted.
 
 use serde_json::{Map, Value};
 
-/// A document, with a line break at its end.
+/// Formats a YAML document with a trailing line break.
 pub fn write(value: &Value) -> String {
     let mut out = String::new();
     node(value, 0, &mut out);
     out
 }
 
-/// A value and the line break behind it. The first line is not indented: the caller has written what stands before it,
-/// which for an item of a list is its dash.
+/// Writes a value and a line break. The first line is not indented, because the caller has written its prefix, such as
+/// a list item's dash.
 fn node(value: &Value, indent: usize, out: &mut String) {
     match value {
         Value::Object(map) if !map.is_empty() => mapping(map, indent, out),
@@ -23,7 +23,7 @@ fn node(value: &Value, indent: usize, out: &mut String) {
     }
 }
 
-/// The entries of a map that is not empty.
+/// Writes the entries of a non-empty map.
 fn mapping(map: &Map<String, Value>, indent: usize, out: &mut String) {
     for (i, (key, value)) in map.iter().enumerate() {
         if i > 0 {
@@ -39,7 +39,7 @@ fn mapping(map: &Map<String, Value>, indent: usize, out: &mut String) {
             }
             Value::Array(list) if !list.is_empty() => {
                 out.push('\n');
-                // A list's dashes stand below its key, as kubectl writes them.
+                // List dashes are aligned with their key, as in kubectl's output.
                 blanks(indent, out);
                 sequence(list, indent, out);
             }
@@ -80,12 +80,12 @@ fn string(text: &str) -> String {
     if is_plain(text) { text.to_string() } else { quoted(text) }
 }
 
-/// Words that some version of YAML reads as a boolean, as null, or as no number; in lower case.
+/// Words, in lower case, that some YAML version reads as a boolean, null, NaN or infinity.
 const WORDS: [&str; 13] =
     ["null", "true", "false", "yes", "no", "on", "off", "y", "n", ".nan", ".inf", "-.inf", "+.inf"];
 
-/// Stricter than the grammar: letters and the few signs of names and paths, beginning with a letter, a slash or an
-/// underscore. So no number, no date, no indicator and no comment can be meant.
+/// Whether a string needs no quotes. Stricter than the grammar: it must start with a letter, slash or underscore, and
+/// contain only characters common in names and paths. This excludes numbers, dates, indicators and comments.
 fn is_plain(text: &str) -> bool {
     let Some(first) = text.chars().next() else { return false };
     let inside = |c: char| c.is_ascii_alphanumeric() || "_-./ +()@%".contains(c);
@@ -104,7 +104,7 @@ fn quoted(text: &str) -> String {
             '\n' => out.push_str("\\n"),
             '\r' => out.push_str("\\r"),
             '\t' => out.push_str("\\t"),
-            // Line separators, the byte order mark and what is no character are not printable in YAML.
+            // Line separators, the byte order mark and noncharacters are not printable in YAML.
             '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => {
                 out.push_str(&format!("\\u{:04x}", c as u32))
             }
@@ -238,7 +238,7 @@ ratio: 0.5
         for text in quoted {
             let written = write(&json!(text));
             assert!(written.starts_with('"') && written.ends_with("\"\n"), "{text:?} is written {written:?}");
-            // The escapes are a part of JSON's, so that a reader of JSON gets the string back.
+            // The escapes are a subset of JSON's, so a JSON parser can read the string back.
             let back: String = serde_json::from_str(&written).unwrap_or_else(|e| panic!("{written:?}: {e}"));
             assert_eq!(back, text);
             assert_eq!(written.lines().count(), 1, "{written:?}");
@@ -258,7 +258,7 @@ ratio: 0.5
         assert_eq!(write(&json!({"a: b": 1, "no": 2, "k.v-1": 3})), "\"a: b\": 1\nk.v-1: 3\n\"no\": 2\n");
     }
 
-    /// Reads what `write` writes: keys and scalars as JSON if quoted or literal, else as a string.
+    /// Parses the output of `write`: quoted and literal keys and scalars as JSON, all others as strings.
     fn read(text: &str) -> Value {
         let lines: Vec<&str> = text.lines().collect();
         let mut at = 0;
@@ -271,7 +271,7 @@ ratio: 0.5
         serde_json::from_str(text).unwrap_or_else(|_| Value::String(text.to_string()))
     }
 
-    /// A map's line as key and rest; None if it is none.
+    /// Splits a map entry's line into key and rest; None if the line is not a map entry.
     fn entry(line: &str) -> Option<(String, &str)> {
         let end = if line.starts_with('"') {
             let mut escaped = false;
@@ -301,7 +301,7 @@ ratio: 0.5
         if is_item(&lines[*at]) {
             let mut list = vec![];
             while *at < lines.len() && indent_of(&lines[*at]) == indent && is_item(&lines[*at]) {
-                // The item as if its dash were two blanks.
+                // Parse the item as if its dash were indentation.
                 lines[*at].replace_range(indent..indent + 2, "  ");
                 list.push(read_block(&lines, at));
             }

@@ -1,4 +1,4 @@
-//! `efctl audit`: who has changed what. Each line holds the hash of the one before, so that none can be altered unseen.
+//! `efctl audit`: prints the audit log. Each line contains the hash of the previous line, so tampering can be detected.
 
 use super::exit::Exit;
 use super::get::Format;
@@ -8,18 +8,18 @@ use ef_client::show::{access, human, yaml};
 use ef_proto::wire::generated::access::AuditLine;
 use serde_json::Value;
 
-/// Lines that are laid out together; the record may be of any length.
+/// Number of lines formatted as one table, because the audit log may be arbitrarily long.
 const LINES: usize = 256;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Fail if a line does not fit those before it, and name the first
+    /// Check the hash chain, and fail with the number of the first line that does not match
     #[arg(long)]
     verify: bool,
-    /// Begin with this line
+    /// Start at this line number
     #[arg(long, value_name = "N", default_value_t = 1)]
     since_line: u64,
-    /// json prints the lines as they are stored
+    /// Output format; json prints the lines as they are stored
     #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
 }
@@ -36,7 +36,7 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
         if !found.is_empty() && fault.is_none() {
             fault = Some(format!("line {number}: {}", human::line(&found)));
         }
-        // A fault at the end has no line.
+        // A fault at the end of the log is reported without a line.
         if text.is_empty() {
             continue;
         }

@@ -1,4 +1,5 @@
-//! `efctl build FILE -o PROGRAM`: plans a job, chooses a runtime that has what the plan needs, and writes both into one file.
+//! `efctl build FILE -o PROGRAM`: plans a job, chooses a runtime with the features that the plan needs, and writes both
+//! into one standalone binary.
 
 mod elf;
 mod needs;
@@ -24,19 +25,19 @@ use std::path::{Path, PathBuf};
 pub struct Args {
     #[command(flatten)]
     job: JobArgs,
-    /// The program to write (default: the file's name without .sql)
+    /// The binary to write (default: the SQL file's name without .sql)
     #[arg(short, long, value_name = "PROGRAM")]
     output: Option<PathBuf>,
-    /// The processor of the machine that runs it (default: that of this one)
+    /// CPU architecture of the target machine (default: that of this machine)
     #[arg(long = "for", value_name = "PROCESSOR", value_parser = processor)]
     processor: Option<String>,
-    /// The program is a site of a fleet in this tier, and runs only that part of the job
+    /// Build for a site in this tier of a fleet: the binary runs only that tier's part of the job
     #[arg(long, value_name = "TIER", value_parser = place::tier)]
     tier: Option<Tier>,
-    /// What the runtime must have besides what the plan shows, such as tls for a URL that is a variable
+    /// Runtime features to require in addition to those the plan needs, such as tls if a URL is a variable
     #[arg(long, value_name = "FEATURE", value_delimiter = ',', value_parser = feature)]
     with: Vec<String>,
-    /// `full` for this efctl with all that it can do, or a runtime's file (default: the smallest installed one that fits)
+    /// Path of a runtime, or `full` for this efctl with all its features (default: the smallest suitable installed runtime)
     #[arg(long, value_name = "full|FILE")]
     runtime: Option<PathBuf>,
 }
@@ -101,10 +102,11 @@ pub fn run(args: Args) -> Result<(), Exit> {
     Ok(())
 }
 
-/// A program that runs under this name goes on, and a crash leaves the old file or the new one.
+/// Replaces the file atomically: a process that runs the old binary is not affected, and a crash leaves either the old
+/// or the new file.
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if path.metadata().is_ok_and(|file| !file.is_file()) {
-        return Err(io::Error::other("it is no regular file"));
+        return Err(io::Error::other("it is not a regular file"));
     }
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut file = tempfile::Builder::new().permissions(Permissions::from_mode(0o777)).tempfile_in(directory)?;

@@ -1,5 +1,5 @@
-//! `efctl ca status|replace|export`: the cluster's own authority. A new root signs at once; the old one is dropped when every
-//! member has a certificate of the new one.
+//! `efctl ca status|replace|export`: manages the cluster's certificate authority. A new root signs immediately; the old
+//! root is dropped once every member has a certificate from the new one.
 
 use super::describe::{Output, shown};
 use super::exit::Exit;
@@ -19,23 +19,23 @@ pub struct Args {
 
 #[derive(Subcommand)]
 enum What {
-    /// Show the root that signs, and who is waited for while it is replaced
+    /// Show the current root certificate and, during a replacement, the members that have not renewed yet
     Status {
         #[arg(short, long, value_enum, default_value = "text")]
         output: Output,
     },
-    /// Begin to replace the root or, when no member waits, end it by dropping the old one
+    /// Start replacing the root certificate or, once all members have renewed, finish by dropping the old root
     Replace {
-        /// Drop the old root although members know no other: they come back by their keys
+        /// Drop the old root even if some members have not renewed; they rejoin with their keys
         #[arg(long, conflicts_with = "wait")]
         force: bool,
-        /// Show what would be done, and do nothing
+        /// Show what would be done without doing it
         #[arg(long, conflicts_with = "wait")]
         dry_run: bool,
         #[command(flatten)]
         wait: Wait,
     },
-    /// Print the roots in PEM, for browsers and other tools
+    /// Print the root certificates as PEM, for browsers and other tools
     Export,
 }
 
@@ -76,7 +76,7 @@ async fn replace(before: Authority, force: bool, dry_run: bool, wait: Wait, sess
         return session.line(format_args!("{what}{}", dry(true)));
     }
     let mut authority = before;
-    // With --wait, one that is under way is ended below.
+    // With --wait, a replacement that is already in progress is finished by the loop below.
     if begins || !wait.is_wanted() {
         authority = session.client.replace_root(ReplaceRootRequest { force }).await?;
     }
@@ -85,7 +85,7 @@ async fn replace(before: Authority, force: bool, dry_run: bool, wait: Wait, sess
     }
     if wait.is_wanted() {
         let client = session.client.clone();
-        let goes_on = "members go on renewing; `efctl ca replace` drops the old root when all have";
+        let goes_on = "members continue to renew; `efctl ca replace` drops the old root when all have renewed";
         let done = client.until(wait.limit(), async |client| {
             let authority = client.describe_authority(DescribeAuthorityRequest {}).await?;
             if authority.old_root.is_empty() {
@@ -97,7 +97,7 @@ async fn replace(before: Authority, force: bool, dry_run: bool, wait: Wait, sess
             match client.replace_root(ReplaceRootRequest { force: false }).await {
                 Ok(authority) if authority.old_root.is_empty() => Ok(Break(authority)),
                 Ok(authority) => Ok(Continue(authority)),
-                // A member has come back meanwhile that has an old certificate.
+                // A member with an old certificate has reconnected in the meantime.
                 Err(error) if error.code == Code::Conflict => Ok(Continue(authority)),
                 Err(error) => Err(error),
             }

@@ -1,5 +1,5 @@
-//! `efctl cancel JOB`: all tasks end at once. What the last checkpoint covers stays published; later rows are lost to
-//! the job unless it is submitted again from that checkpoint. What sites have not sent is lost, and is counted.
+//! `efctl cancel JOB`: ends all tasks immediately. Output covered by the last checkpoint stays published; later rows
+//! are lost unless the job is resubmitted from that checkpoint. Rows that sites have not sent yet are lost and counted.
 
 use super::exit::Exit;
 use super::session::Session;
@@ -9,9 +9,9 @@ use ef_proto::wire::generated::control::{CancelJobRequest, CancelJobResponse};
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Id or name
+    /// Job id or name
     job: String,
-    /// Let the coordinator check whether it could, and cancel nothing
+    /// Check whether the job can be cancelled without cancelling it
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
     #[command(flatten)]
@@ -30,7 +30,7 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
     let ended = wait::job_end(session, &job, wait, events).await?;
     match ended.state.as_str() {
         "CANCELLED" => session.line(format_args!("job {} cancelled", wait::named(&ended))),
-        // It was faster.
+        // The job finished before the cancellation took effect.
         "FINISHED" => session.line(format_args!("job {} had finished", wait::named(&ended))),
         _ => Err(wait::not_as_wanted(&ended)),
     }

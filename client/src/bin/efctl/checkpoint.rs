@@ -1,4 +1,4 @@
-//! `efctl checkpoint JOB`: a checkpoint now, beside those of the interval.
+//! `efctl checkpoint JOB`: triggers a checkpoint in addition to the periodic ones.
 
 use super::exit::Exit;
 use super::session::Session;
@@ -11,9 +11,9 @@ use std::ops::ControlFlow::{self, Break, Continue};
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Id or name
+    /// Job id or name
     job: String,
-    /// Let the coordinator check whether it could, and take none
+    /// Check whether a checkpoint can be taken without taking one
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
     #[command(flatten)]
@@ -22,7 +22,7 @@ pub struct Args {
 
 pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
     let Args { job, dry_run, wait } = args;
-    // Before it is triggered: what comes later has a higher epoch.
+    // Read the highest epoch before triggering: the requested checkpoint will have a higher one.
     let before = if wait.is_wanted() { highest(&session.client, &job).await? } else { 0 };
     let job = session.client.trigger_checkpoint(TriggerCheckpointRequest { job, dry_run }).await?.job;
     session.line(format_args!("checkpoint of job {job} requested{}", wait::dry(dry_run)))?;
@@ -31,7 +31,7 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
     }
     let client = session.client.clone();
     let done = client.until(wait.limit(), async |client| look(client, &job, before).await);
-    let goes_on = format!("the checkpoint of job {job} goes on");
+    let goes_on = format!("the checkpoint of job {job} continues");
     let waited = session.unless_interrupted(goes_on, done).await?;
     let checkpoint = wait::reached(waited, wait, |_| format!("the checkpoint of job {job} is not complete"))?;
     let checkpoint = checkpoint.ok_or_else(|| Exit::Failed(format!("job {job} has ended without the checkpoint")))?;
@@ -48,14 +48,14 @@ async fn highest(client: &Client, job: &str) -> Result<u64, Error> {
     Ok(list.checkpoints.iter().map(|checkpoint| checkpoint.epoch).max().unwrap_or(0))
 }
 
-/// Any later checkpoint that is complete holds what the requested one would; only the requested one's failure is ours.
-/// None: the job has ended, so that there will be none.
+/// Polls for the requested checkpoint. Any later completed checkpoint counts as success, but only a failure of the
+/// requested one counts as failure. `Break(None)`: the job has ended without the checkpoint.
 async fn look(
     client: &Client,
     job: &str,
     before: u64,
 ) -> Result<ControlFlow<Option<Checkpoint>, Option<Checkpoint>>, Error> {
-    // In this order: a checkpoint that a job completes before it ends is seen.
+    // Read the job state first, so that a checkpoint completed just before the job ends is not missed.
     let description = client.describe_job(JobRequest { job: job.into() }).await?;
     let state = description.job.unwrap_or_default().state;
     let checkpoints = client.list_checkpoints(JobRequest { job: job.into() }).await?.checkpoints;

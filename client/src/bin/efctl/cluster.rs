@@ -12,11 +12,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// How often to look whether all processes still run.
+/// Interval between checks that all processes are still running.
 const LOOK: Duration = Duration::from_millis(200);
-/// The least memory of a worker.
+/// Minimum memory of a worker.
 const MEMORY_BYTES_MIN: u64 = 16 << 20;
-/// Of each worker at most, unless it is given.
+/// Upper limit of a worker's memory when `--memory` is not given.
 const MEMORY_BYTES_MAX_DEFAULT: u64 = 4 << 30;
 
 #[derive(clap::Args)]
@@ -27,7 +27,7 @@ pub struct Args {
 
 #[derive(Subcommand)]
 enum What {
-    /// Start a coordinator and workers on this machine; Ctrl-C ends them
+    /// Start a coordinator and workers on this machine; Ctrl-C stops them
     Start(Start),
 }
 
@@ -35,19 +35,19 @@ enum What {
 struct Start {
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u16).range(0..=64))]
     workers: u16,
-    /// Slots of each worker
+    /// Slots per worker
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1024))]
     slots: u32,
-    /// Memory of each worker, as in 512mb (default: half of the machine, divided by the workers, 4 GiB each at most)
+    /// Memory per worker, such as 512mb (default: half of the machine's memory divided among the workers, at most 4 GiB each)
     #[arg(long, value_name = "SIZE", value_parser = memory)]
     memory: Option<u64>,
-    /// Keep jobs, checkpoints and logs here, and go on with what is there (default: a temporary directory)
+    /// Store jobs, checkpoints and logs here, and resume from existing data (default: a temporary directory)
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Tier of the workers, with a site if it has sites; given several times, the workers take them in turn
+    /// Tier of the workers, optionally with a site; if repeated, the values are assigned to the workers round-robin
     #[arg(long, value_name = "TIER[:SITE]", value_parser = tier)]
     tier: Vec<(String, Option<String>)>,
-    /// Port of the coordinator; 0 for a free one
+    /// Port of the coordinator; 0 picks a free port
     #[arg(long, value_name = "PORT", default_value_t = 7070)]
     port: u16,
 }
@@ -61,7 +61,7 @@ fn tier(text: &str) -> Result<(String, Option<String>), String> {
     let (name, site) = text.split_once(':').map_or((text, None), |(name, site)| (name, Some(site)));
     let name = token::tier(name)?;
     if site == Some("") {
-        return Err("the name of the site is missing behind the colon".into());
+        return Err("the name of the site is missing after the colon".into());
     }
     Ok((name, site.map(str::to_string)))
 }
@@ -97,7 +97,7 @@ pub async fn run(args: Args) -> Result<(), Exit> {
             if death.is_coordinator {
                 died = Some(death.report);
             } else {
-                tell(format_args!("{}\nthe cluster goes on without it", death.report));
+                tell(format_args!("{}\nthe cluster continues without it", death.report));
             }
         }
         if died.is_some() {
@@ -107,7 +107,7 @@ pub async fn run(args: Args) -> Result<(), Exit> {
     tell("ending all processes; once more to kill them");
     tokio::select! {
         () = cluster.stop() => {}
-        // They are killed as the cluster is dropped.
+        // On a second signal, dropping the cluster kills the processes.
         () = asked.until_ended() => {}
     }
     match coordinator_died {
@@ -116,14 +116,14 @@ pub async fn run(args: Args) -> Result<(), Exit> {
     }
 }
 
-/// The directory that this program is in.
+/// The directory that contains this executable.
 fn binaries() -> Result<PathBuf, String> {
     let this = std::env::current_exe().map_err(|e| format!("cannot find out where efctl is: {e}"))?;
     this.parent().map(PathBuf::from).ok_or_else(|| "cannot find out where efctl is".into())
 }
 
 fn greeting(cluster: &Cluster, workers: u16, slots: u64) -> String {
-    // Whoever types what is shown here shall reach this cluster and no other.
+    // The printed command must reach this cluster, even if it is not at the default address.
     let option = if cluster.url == URL_DEFAULT { String::new() } else { format!(" --coordinator {}", cluster.url) };
     let mut text = format!("the cluster is ready: workers {workers}, slots {slots}\n");
     for (name, value) in [
@@ -142,11 +142,11 @@ fn greeting(cluster: &Cluster, workers: u16, slots: u64) -> String {
     text
 }
 
-/// Ctrl-C, SIGTERM, or a terminal that is closed.
+/// The signals that stop the cluster: Ctrl-C, SIGTERM, and SIGHUP from a closed terminal.
 struct Asked {
     interrupt: Signal,
     terminate: Signal,
-    /// None: `nohup` means it, the cluster outlives its terminal.
+    /// None if SIGHUP is ignored, as under `nohup`: the cluster then outlives its terminal.
     hangup: Option<Signal>,
 }
 

@@ -1,5 +1,5 @@
-//! Which coordinator a command asks, and as whom: arguments come before the environment, and that before the context that
-//! `efctl login` has left.
+//! Resolves the coordinator and the credentials for a command. Flags take precedence over environment variables, which
+//! take precedence over the context saved by `efctl login`.
 
 use ef_client::contexts::{Context, Contexts, Store};
 use ef_client::remote::{self, Options, URL_DEFAULT};
@@ -9,15 +9,15 @@ use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]
 pub struct Connection {
-    /// Where the coordinator is; several, comma-separated, are tried in turn [default: $EFCTL_COORDINATOR, the context in
-    /// use, or http://127.0.0.1:7070]
+    /// Coordinator URL; several comma-separated URLs are tried in turn [default: $EFCTL_COORDINATOR, the current
+    /// context, or http://127.0.0.1:7070]
     #[arg(long, global = true, value_name = "URL")]
     pub coordinator: Option<String>,
-    /// A context of `efctl login`, in the place of the one in use
+    /// Use this context from `efctl login` instead of the current one
     #[arg(long, global = true, value_name = "NAME")]
     pub context: Option<String>,
-    /// Roots in PEM, by which the coordinator's host name is checked [default: the root that the token names, or those of the
-    /// system]
+    /// Root certificates (PEM) for verifying the coordinator's host name [default: the root that the token names, or
+    /// the system's roots]
     #[arg(long, global = true, value_name = "FILE")]
     pub ca: Option<PathBuf>,
     /// Connect to other machines without encryption
@@ -25,7 +25,7 @@ pub struct Connection {
     pub insecure: bool,
 }
 
-/// What a command finds around it.
+/// The environment variables and saved contexts that select a coordinator.
 #[derive(Default)]
 pub struct Environment {
     pub coordinator: Option<String>,
@@ -47,7 +47,7 @@ impl Environment {
 pub struct Target {
     pub urls: String,
     pub options: Options,
-    /// The context that says where the coordinator is.
+    /// The context that supplied the coordinator's address.
     pub context: Option<String>,
     /// The context whose token is used.
     pub login: Option<(Store, String)>,
@@ -56,16 +56,15 @@ pub struct Target {
 impl Connection {
     pub fn target(&self, environment: Environment) -> Result<Target, Error> {
         if self.coordinator.is_some() && self.context.is_some() {
-            return Err(Error::invalid(
-                "--coordinator and --context both say where the coordinator is; one is accepted",
-            ));
+            return Err(Error::invalid("--coordinator and --context both select a coordinator; only one is accepted"));
         }
         let Environment { coordinator, token, store } = environment;
         let read = || store.as_ref().map_or_else(|| Ok(Contexts::default()), Store::read);
         let urls = self.coordinator.clone().or(coordinator.filter(|_| self.context.is_none()));
         let context = match (&self.context, &urls) {
             (Some(name), _) => Some(read()?.find(name)?.clone()),
-            // A context may have a token for it. A file that cannot be read is told where it is needed.
+            // A context may have a token for these URLs. An unreadable contexts file is an error only where a context
+            // is required.
             (None, Some(urls)) => {
                 let shown = remote::urls(urls, self.insecure)?;
                 let contexts = read().map(|contexts| contexts.contexts).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `efctl connectors [NAME]`: which connectors and formats there are, and all options of one.
+//! `efctl connectors [NAME]`: lists the connectors and formats, or the options of one of them.
 
 use super::exit::{self, Exit};
 use super::get::{Format, document};
@@ -51,7 +51,7 @@ fn is_format(about: &About) -> bool {
     FORMATS.iter().any(|format| format.name == about.name)
 }
 
-/// What the manual and the SQL text call an option of it.
+/// The option's name as written in SQL and in the manual.
 fn name(about: &About, option: &Opt) -> String {
     if is_format(about) { option.of_format(about.name).name } else { option.name.to_owned() }
 }
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn options_have_the_names_of_the_sql_text_and_their_defaults() {
+    fn options_are_shown_with_sql_names_and_defaults() {
         let find = |name: &str| all().chain(FORMATS).find(|about| about.name == name).expect("it is there");
         let text = describe(find("debezium-json"), false);
         assert!(text.contains("debezium-json.charset ") && !text.contains("late.table"), "{text}");

@@ -1,4 +1,4 @@
-//! `efctl context list|use|show|delete`: the coordinators that a person has logged in to.
+//! `efctl context list|use|show|delete`: manages the coordinators that the user has logged in to.
 
 use super::connection::Connection;
 use super::get::{Format, document};
@@ -23,19 +23,19 @@ enum What {
         #[arg(short, long, value_enum, default_value = "table")]
         output: Format,
     },
-    /// Let the commands to come act on this one
+    /// Make this the current context for later commands
     Use { name: String },
-    /// Show the one in use, or that of --context
+    /// Show the current context, or the one named by --context
     Show {
         #[arg(short, long, value_enum, default_value = "table")]
         output: Format,
     },
-    /// Forget a context and its token; the token stays valid until it is revoked
+    /// Delete a context and its saved token; the token stays valid until it is revoked
     #[command(visible_alias = "rm")]
     Delete { name: String },
 }
 
-/// What is printed.
+/// Runs the subcommand and returns its output.
 pub fn run(args: Args, connection: &Connection, store: &Store) -> Result<String, Error> {
     match args.what {
         What::List { output } => {
@@ -64,7 +64,7 @@ pub fn run(args: Args, connection: &Connection, store: &Store) -> Result<String,
     }
 }
 
-/// A token is shown by its id alone.
+/// Formats contexts. Only the id of a token is shown, never its secret.
 fn shown(found: &[&Context], contexts: &Contexts, output: Format) -> String {
     let token = |context: &Context| context.token().ok().flatten().map(|token| token.id);
     let ca = |context: &Context| context.ca.as_ref().map(|path| path.display().to_string());

@@ -1,4 +1,4 @@
-//! `efctl delete site NAME`: a site that will not come back is forgotten, and event time goes on without it.
+//! `efctl delete site NAME`: removes a site that will not reconnect, so that event time advances without it.
 
 use super::exit::Exit;
 use super::session::Session;
@@ -15,11 +15,11 @@ pub struct Args {
 
 #[derive(Subcommand)]
 enum What {
-    /// A site that will not come back. What waits there is lost
+    /// Delete a site that will not reconnect. Rows still buffered there are lost
     #[command(visible_alias = "sites")]
     Site {
         site: String,
-        /// Show what would be lost, and delete nothing
+        /// Show what would be lost without deleting the site
         #[arg(long)]
         dry_run: bool,
     },

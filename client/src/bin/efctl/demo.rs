@@ -1,5 +1,5 @@
-//! `efctl demo`: simulated pumps with planted faults, cleaning, 5 s windows, a tree model, alerts; then how many of the
-//! planted faults were found.
+//! `efctl demo`: runs a job on simulated pumps with injected faults (cleaning, 5 s windows, a tree model, alerts), then
+//! reports how many of the faults were detected.
 
 use super::exit::{self, Exit};
 use super::run::start_log;
@@ -15,18 +15,18 @@ const MODEL: &[u8] = include_bytes!("../../../demo/pumps.onnx");
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Readings to simulate
+    /// Number of readings to simulate
     #[arg(long, default_value_t = 400_000)]
     rows: u64,
-    /// Readings a second; 0 for as fast as possible
+    /// Readings per second; 0 for as fast as possible
     #[arg(long, default_value_t = 20_000)]
     rows_per_second: u64,
     #[arg(short, long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     parallelism: u32,
-    /// Print the job's SQL and leave
+    /// Print the job's SQL and exit
     #[arg(long)]
     print_sql: bool,
-    /// Print the job's operator graph and leave
+    /// Print the job's operator graph and exit
     #[arg(long)]
     explain: bool,
 }
@@ -41,7 +41,7 @@ pub fn run(args: Args) -> Result<(), Exit> {
     let (model, verdicts) = (folder.path().join("pumps.onnx"), folder.path().join("verdicts"));
     std::fs::write(&model, MODEL)
         .map_err(|error| Exit::Failed(format!("cannot write {}: {error}", model.display())))?;
-    // A rate that no machine reaches stands for none.
+    // "Unlimited" is expressed as a rate that no machine reaches.
     let rate = if args.rows_per_second == 0 { 1_000_000_000 } else { args.rows_per_second };
     let vars = BTreeMap::from([
         ("rows".into(), args.rows.to_string()),
@@ -67,7 +67,7 @@ pub fn run(args: Args) -> Result<(), Exit> {
     exit::print(&format!("{}\n", count(&verdicts).map_err(Exit::Failed)?))
 }
 
-/// Planted episodes, those with an alert, and alerts where nothing was planted.
+/// Counts the injected fault episodes, the episodes that raised an alert, and the false alerts.
 fn count(verdicts: &Path) -> Result<String, String> {
     let (mut planted, mut found) = (BTreeSet::new(), BTreeSet::new());
     let (mut windows, mut false_alarms) = (0u64, 0u64);

@@ -1,4 +1,4 @@
-//! `efctl describe job|worker|site|checkpoint|savepoint`: all that is known of one thing.
+//! `efctl describe job|worker|site|checkpoint|savepoint`: shows the details of one resource.
 
 use super::exit::Exit;
 use super::get::{self, Format, document, value};
@@ -30,10 +30,10 @@ enum What {
     /// A job: its state, operators, checkpoints, plan and latest events
     #[command(visible_aliases = ["jobs", "j"])]
     Job { job: String },
-    /// A worker: its place, its room and its tasks
+    /// A worker: its tier and site, its capacity and its tasks
     #[command(visible_aliases = ["workers", "w"])]
     Worker { worker: String },
-    /// A site: its jobs, what they run, and how many rows wait there
+    /// A site: its jobs, what they run, and how many rows are buffered there
     #[command(visible_aliases = ["sites"])]
     Site { site: String },
     /// A checkpoint of a job: its operators and their state
@@ -81,12 +81,12 @@ pub fn shown<T: Serialize>(found: &T, output: Output, text: impl FnOnce(&T) -> S
 
 #[derive(Serialize)]
 struct SavepointDescription {
-    /// None for a path that the cluster did not make, such as one of another cluster.
+    /// None for a savepoint that this cluster did not create, such as one from another cluster.
     savepoint: Option<Savepoint>,
     state: StateDescription,
 }
 
-/// The cluster's record of it, if it has one, and what lies in its directory.
+/// Prints the cluster's record of a savepoint, if there is one, and the state in the savepoint's directory.
 pub async fn savepoint(id: &str, output: Output, session: &mut Session) -> Result<(), Exit> {
     let request = SavepointRequest { savepoint: absolute(id) };
     let record = match session.client.get_savepoint(request.clone()).await {
@@ -94,7 +94,7 @@ pub async fn savepoint(id: &str, output: Output, session: &mut Session) -> Resul
         Err(error) if error.code == Code::NotFound => None,
         Err(error) => return Err(error.into()),
     };
-    // One that is not complete has nothing to describe, but a state and perhaps a reason.
+    // An incomplete savepoint has no contents to describe, only a status and perhaps a reason.
     if let Some(record) = &record
         && record.state != "COMPLETED"
     {

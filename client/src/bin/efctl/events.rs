@@ -6,9 +6,9 @@ use ef_client::show::describe;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Id or name
+    /// Job id or name
     job: String,
-    /// Go on with the events to come, until the job has ended
+    /// Keep printing new events until the job has ended
     #[arg(short, long)]
     follow: bool,
 }

@@ -1,4 +1,5 @@
-//! `efctl explain FILE`: the operator graph as text, JSON or dot; planned here, or for each place by the coordinator.
+//! `efctl explain FILE`: prints the operator graph as text, JSON or dot. The job is planned locally or, with
+//! `--places`, by the coordinator for each tier and site.
 
 use super::exit::{self, Exit};
 use super::job::{JobArgs, Read};
@@ -16,7 +17,7 @@ pub struct Args {
     job: JobArgs,
     #[arg(long, value_enum, default_value = "text")]
     format: Format,
-    /// Ask the coordinator how it would divide the job among its sites, and show the plan of each place
+    /// Ask the coordinator how it would divide the job among its sites, and show the plan of each location
     #[arg(long)]
     pub places: bool,
 }
@@ -28,7 +29,7 @@ enum Format {
     Dot,
 }
 
-/// The text of a job and its plan; what the planner has to say goes to stderr.
+/// Returns the job's SQL and its plan. The planner's notices are printed to stderr.
 pub fn plan(job: &JobArgs) -> Result<(String, Plan), Exit> {
     let Read { sql, name } = job.read().map_err(Exit::Usage)?;
     let planned = embedded::plan_with_models(&sql, &job.vars(), &name, job.parallelism);

@@ -19,7 +19,7 @@ pub struct Args {
     what: What,
     #[arg(short, long, global = true, value_enum, default_value = "table")]
     output: Format,
-    /// Go on, and print what changes as it changes
+    /// Keep running and print changes as they happen
     #[arg(short, long, global = true)]
     watch: bool,
 }
@@ -35,25 +35,25 @@ pub enum Format {
 
 #[derive(Subcommand)]
 enum What {
-    /// Jobs: what state they are in, and how they do
+    /// Jobs: their state and metrics
     #[command(visible_aliases = ["job", "j"])]
     Jobs {
-        /// Only this one, by id or name
+        /// Show only this job, by id or name
         job: Option<String>,
     },
-    /// Workers: where they are, and what room they have
+    /// Workers: their location and free capacity
     #[command(visible_aliases = ["worker", "w"])]
     Workers {
-        /// Only this one
+        /// Show only the one with this name
         worker: Option<String>,
     },
-    /// Tiers: devices, gateways, regional sites and the cloud, with their workers added up
+    /// Tiers: devices, gateways, regional sites and the cloud, with totals over their workers
     #[command(visible_aliases = ["tier", "t"])]
     Tiers,
-    /// Sites: coordinators below this one, whether they are connected, and what waits there
+    /// Sites: child coordinators, whether they are connected, and how many rows are buffered there
     #[command(visible_alias = "site")]
     Sites {
-        /// Only this one
+        /// Show only the one with this name
         site: Option<String>,
     },
     /// Checkpoints of a job
@@ -67,7 +67,7 @@ enum What {
     Members,
 }
 
-/// What a coordinator said.
+/// The resources returned by the coordinator.
 enum Found {
     Jobs(Vec<Job>),
     Workers(Vec<Worker>),
@@ -105,7 +105,7 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
     }
 }
 
-/// A list in the form that was asked for. `table` is told whether it is to be wide.
+/// Prints a list in the requested format. The argument of `table` is true for the wide format.
 pub fn list<T: Serialize>(
     name: &str,
     items: &[T],
@@ -131,7 +131,7 @@ pub fn document(value: &Value, format: Format) -> String {
     }
 }
 
-/// Until nobody reads any more. A coordinator that is away is told once and waited for.
+/// Prints changes until stdout is closed. If the coordinator is unreachable, reports that once and keeps retrying.
 async fn follow(what: &What, mut found: Found, format: Format, session: &mut Session) -> Result<(), Exit> {
     let mut watched = Watched::default();
     let mut shown: BTreeMap<String, Value> = BTreeMap::new();
@@ -149,7 +149,7 @@ async fn follow(what: &What, mut found: Found, format: Format, session: &mut Ses
                     if shown.get(&key) != Some(&value) {
                         let text = match format {
                             Format::Yaml => format!("---\n{}", yaml::write(&value)),
-                            // One line each, so that a reader knows where one ends.
+                            // One JSON document per line, so that readers can split the stream.
                             _ => format!("{value}\n"),
                         };
                         session.print(&text)?;
@@ -189,7 +189,7 @@ impl What {
         }
     }
 
-    /// Whether one thing was asked for by its name.
+    /// Whether a single resource was requested by name.
     fn is_one(&self) -> bool {
         matches!(self, What::Jobs { job: Some(_) } | What::Workers { worker: Some(_) } | What::Sites { site: Some(_) })
     }
@@ -228,13 +228,13 @@ pub async fn site(client: &Client, name: &str) -> Result<Site, Error> {
     sites.into_iter().find(|site| site.name == name).ok_or_else(none)
 }
 
-/// Only a worker's own description says which jobs it has tasks of.
+/// Summarizes the workers by tier. Each worker is described separately, because the worker list does not include its jobs.
 async fn fleet(client: &Client) -> Result<Vec<tiers::Tier>, Error> {
     let mut descriptions = vec![];
     for worker in client.list_workers(ListWorkersRequest {}).await?.workers {
         match client.describe_worker(WorkerRequest { worker: worker.id.clone() }).await {
             Ok(description) => descriptions.push(description),
-            // It has gone in the meantime.
+            // The worker was removed after it was listed.
             Err(error) if error.code == Code::NotFound => {}
             Err(error) => return Err(error),
         }
@@ -255,7 +255,7 @@ impl Found {
         }
     }
 
-    /// Each thing with its key.
+    /// Each resource as JSON, with a key that identifies it.
     fn documents(&self) -> Vec<(String, Value)> {
         fn all<T: Serialize>(items: &[T], key: impl Fn(&T) -> String) -> Vec<(String, Value)> {
             items.iter().map(|item| (key(item), value(item))).collect()

@@ -1,4 +1,4 @@
-//! What names a job that is still a file: its text, its variables, its parallelism.
+//! Arguments that define a job before submission: its SQL file, variables and parallelism.
 
 use ef_client::cli::key_value;
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
-//! `efctl login URL`: keeps a token and the coordinator that it is for, so that the commands to come need neither. The token
-//! is typed, or comes from a file; an argument could be seen by everybody on the machine.
+//! `efctl login URL`: saves a coordinator's address and token, so that later commands need neither. The token is typed
+//! in or read from a file, because an argument would be visible to all users of the machine.
 
 use super::connection::{Connection, options};
 use super::exit::Exit;
@@ -17,19 +17,20 @@ use tokio::sync::oneshot;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// https://HOST:PORT; or the data directory of a coordinator on this machine, whose owner needs no token
+    /// https://HOST:PORT, or the data directory of a local coordinator (its owner needs no token)
     #[arg(value_name = "URL|DIR")]
     url: String,
-    /// Read the token from here, and not from the terminal or standard input
+    /// Read the token from this file instead of the terminal or standard input
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     token_file: Option<PathBuf>,
 }
 
 pub fn store() -> Result<Store, Exit> {
-    Store::of_user().ok_or_else(|| Exit::Failed("neither HOME nor XDG_CONFIG_HOME says where contexts are kept".into()))
+    Store::of_user()
+        .ok_or_else(|| Exit::Failed("cannot locate the saved contexts: neither HOME nor XDG_CONFIG_HOME is set".into()))
 }
 
-/// Ctrl-C is handled from the start, or it could leave a terminal that shows nothing.
+/// Ctrl-C is handled from the start; otherwise it could leave the terminal with echo turned off.
 pub async fn run(args: Args, connection: &Connection) -> Result<(), Exit> {
     let mut interrupt =
         signal(SignalKind::interrupt()).map_err(|e| Exit::Failed(format!("cannot handle signals: {e}")))?;
@@ -71,17 +72,17 @@ async fn log_in(args: Args, connection: &Connection) -> Result<(), Exit> {
     keep(context, &store, &mut Session::of(client)).await
 }
 
-/// The first coordinator's host, with its port if that is not the usual one; a path is its own name.
+/// Default context name: the first coordinator's host, with its port unless that is 7070. A path is used unchanged.
 fn name(coordinator: &str) -> String {
     let first = coordinator.split_once("://").map_or(coordinator, |(_, rest)| rest.split(',').next().unwrap_or(rest));
     first.strip_suffix(":7070").unwrap_or(first).to_string()
 }
 
-/// A line of standard input, which a terminal does not show.
+/// Reads a line from standard input with terminal echo turned off.
 async fn typed() -> Result<String, Exit> {
     let _hidden = terminal::Hidden::start("token: ");
     let (sender, line) = oneshot::channel();
-    // A thread of its own: it cannot be cancelled, and ends with the process.
+    // The blocking read cannot be cancelled, so it gets its own thread, which ends with the process.
     std::thread::spawn(move || {
         let mut line = String::new();
         let _ = sender.send(std::io::stdin().read_line(&mut line).map(|_| line));
@@ -90,7 +91,7 @@ async fn typed() -> Result<String, Exit> {
     line.map_err(|e| Exit::Failed(format!("cannot read the token from standard input: {e}")))
 }
 
-/// Keeps the context if the coordinator knows the caller.
+/// Saves the context if the coordinator authenticates the caller.
 pub async fn keep(mut context: Context, store: &Store, session: &mut Session) -> Result<(), Exit> {
     let caller = session.client.who_am_i(WhoAmIRequest {}).await?;
     if let Some(root) = session.client.newer_root() {

@@ -1,4 +1,4 @@
-//! `efctl logs JOB`: the log lines that the coordinator has kept of a job's workers, and those to come.
+//! `efctl logs JOB`: prints the log lines of a job's workers that the coordinator has retained, and optionally follows new ones.
 
 use super::exit::Exit;
 use super::session::Session;
@@ -8,15 +8,15 @@ use std::collections::VecDeque;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Id or name
+    /// Job id or name
     job: String,
-    /// Only of this worker
+    /// Show only the lines of this worker
     #[arg(long)]
     worker: Option<String>,
-    /// Go on with the lines to come, until the job has ended
+    /// Keep printing new lines until the job has ended
     #[arg(short, long)]
     follow: bool,
-    /// Of the lines so far only the last N
+    /// Show only the last N of the existing lines
     #[arg(long, value_name = "N")]
     tail: Option<usize>,
 }
@@ -26,7 +26,7 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
     let worker = worker.unwrap_or_default();
     let mut lines = session.client.logs(&job, &worker, follow && tail.is_none());
     if let Some(tail) = tail {
-        // Which of a stream's lines are old cannot be told, so the old ones are asked for first, by themselves.
+        // A stream does not mark where the existing lines end, so fetch those first in a separate request.
         let mut last = VecDeque::new();
         while let Some(line) = lines.next().await? {
             last.push_back(line);
@@ -49,7 +49,7 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
 }
 
 fn shown(line: &LogLine) -> String {
-    // A message of several lines stays as it is: stack traces are meant to be read.
+    // Multi-line messages are printed unchanged, so that stack traces stay readable.
     let LogLine { at_ms, worker, level, message } = line;
     format!("{}  {worker}  {level:<5}  {}", timestamp(*at_ms), message.trim_end())
 }

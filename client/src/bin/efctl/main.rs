@@ -1,6 +1,6 @@
-//! `efctl`: the only tool a user needs. One file a command; what a command ends with, and the exit code of that, is in
-//! `ef_client::cli::exit`. The same file is `ef-coordinator` and `ef-worker` under these names,
-//! and a job's program when it has one.
+//! `efctl`: the command-line tool, with one file per command. Outcomes and exit codes are in `ef_client::cli::exit`.
+//! The same executable acts as `ef-coordinator` or `ef-worker` when started under these names, and as a standalone
+//! binary when a job is appended to it.
 
 mod audit;
 #[cfg(feature = "small")]
@@ -55,8 +55,8 @@ use ef_client::cli::exit::{self, Exit};
 use session::Session;
 use std::process::ExitCode;
 
-/// A batch is a few large buffers that live for a millisecond: glibc's allocator gives them back to the kernel and takes
-/// them again, at a third of the CPU time of a job.
+/// A batch is a few large buffers that live for a millisecond. glibc's allocator returns them to the kernel and
+/// requests them again, which costs a third of a job's CPU time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -77,7 +77,7 @@ enum Command {
     #[cfg(not(feature = "small"))]
     #[command(hide = true)]
     Run(missing::Args),
-    /// Make one small program of a SQL file, which runs without efctl
+    /// Build a small standalone binary from a SQL file; it runs without efctl
     #[cfg(feature = "small")]
     Build(build::Args),
     #[cfg(not(feature = "small"))]
@@ -96,7 +96,7 @@ enum Command {
     #[cfg(not(feature = "small"))]
     #[command(hide = true)]
     Connectors(missing::Args),
-    /// Watch simulated pumps: cleaning, windows, a model, alerts
+    /// Run a demo job on simulated pumps: cleaning, windows, a model, alerts
     #[cfg(feature = "small")]
     Demo(demo::Args),
     #[cfg(not(feature = "small"))]
@@ -114,64 +114,64 @@ enum Command {
     #[cfg(not(feature = "embedded"))]
     #[command(hide = true)]
     Serve(missing::Args),
-    /// Keep a coordinator's address and your token for the commands to come
+    /// Save a coordinator's address and your token for later commands
     Login(login::Args),
     /// Choose among the coordinators that you have logged in to
     Context(context::Args),
     #[command(flatten)]
     Remote(Remote),
-    /// Print the version and what this build can do
+    /// Print the version and the features of this build
     Version,
     /// Print a completion script for your shell
     Completion(completion::Args),
 }
 
-/// Commands that ask a coordinator.
+/// Commands that send requests to a coordinator.
 #[derive(Subcommand)]
 enum Remote {
-    /// Run a SQL file as a job of the cluster, or in the place of what a job runs
+    /// Submit a SQL file as a new job, or as a new revision of a running job
     Submit(submit::Args),
     /// List jobs, workers, tiers, checkpoints or savepoints
     Get(get::Args),
-    /// Show all that is known of one job, worker, site, checkpoint or savepoint
+    /// Show the details of a job, worker, site, checkpoint or savepoint
     Describe(describe::Args),
-    /// Say what needs attention in the cluster or limits a job, and what mends it
+    /// Show what needs attention in the cluster or limits a job, and how to fix it
     Why(why::Args),
-    /// Show what has happened to a job
+    /// Show the events of a job
     Events(events::Args),
     /// Show the log lines of a job's workers
     Logs(logs::Args),
-    /// Show what jobs and workers are doing, once a second
+    /// Show the activity of jobs and workers, refreshed every second
     Top(top::Args),
     /// Take a checkpoint of a job now
     Checkpoint(checkpoint::Args),
     /// Create, list, describe or dispose of savepoints
     #[command(visible_alias = "sp")]
     Savepoint(savepoint::Args),
-    /// Register versions of models, and promote, roll out or take back one
+    /// Register model versions, and promote, roll out or roll back a version
     #[command(visible_alias = "models")]
     Model(model::Args),
-    /// Change how many parallel subtasks a running job has
+    /// Change the parallelism of a running job
     Rescale(rescale::Args),
-    /// End a job in order, after a last checkpoint, with a savepoint if asked for
+    /// Stop a job gracefully after a final checkpoint, optionally with a savepoint
     Stop(stop::Args),
-    /// End a job at once, without a last checkpoint
+    /// Cancel a job immediately, without a final checkpoint
     Cancel(cancel::Args),
-    /// Give a worker no more tasks; those that it has go on
+    /// Stop scheduling tasks on a worker; its current tasks keep running
     Cordon(worker::Args),
-    /// Give a cordoned worker tasks again
+    /// Allow scheduling tasks on a cordoned worker again
     Uncordon(worker::Args),
-    /// Cordon a worker and move its tasks to others
+    /// Cordon a worker and move its tasks to other workers
     Drain(worker::DrainArgs),
-    /// Create, list or revoke what machines join the cluster with, and what people log in with
+    /// Create, list or revoke join tokens for machines and login tokens for users
     Token(token::Args),
-    /// Forget a site that will not come back
+    /// Delete a site that will not reconnect
     Delete(delete::Args),
-    /// Take a lost machine's membership away
+    /// Revoke the membership of a lost or stolen machine
     Revoke(revoke::Args),
-    /// Show or replace the root of the cluster's certificates
+    /// Show or replace the cluster's root certificate
     Ca(ca::Args),
-    /// Show who has changed what, and check that the record was not altered
+    /// Show the audit log, and check that it was not altered
     Audit(audit::Args),
 }
 
@@ -281,8 +281,8 @@ fn main() -> ExitCode {
     ended.err().unwrap_or(Exit::Done).report()
 }
 
-/// Runs what waits for others, on this very thread: the kernel ends the processes of a cluster with the thread that
-/// started them.
+/// Runs an async command on the calling thread: the kernel kills the processes of a local cluster when the thread that
+/// started them ends.
 fn block_on(work: impl Future<Output = Result<(), Exit>>) -> Result<(), Exit> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| Exit::Failed(format!("cannot start the runtime: {error}")))?.block_on(work)

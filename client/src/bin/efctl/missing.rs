@@ -1,4 +1,4 @@
-//! Commands that only larger builds have. Whoever follows the manual with a small `efctl` learns how to get them.
+//! Stubs for commands that only larger builds have. They show users of a small `efctl` how to get the command.
 
 use super::Exit;
 use ef_proto::error::Error;

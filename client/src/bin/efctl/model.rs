@@ -1,4 +1,4 @@
-//! `efctl model …`: the registry of models, behind the coordinator or with `--registry` in a directory.
+//! `efctl model …`: manages the model registry, through the coordinator or, with `--registry`, directly in a directory.
 
 mod change;
 #[cfg(feature = "small")]
@@ -19,7 +19,7 @@ use std::path::PathBuf;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Use the registry in this directory or bucket, as `efctl run` does, and no coordinator
+    /// Use the registry in this directory or bucket directly, as `efctl run` does, instead of a coordinator
     #[arg(long, global = true, value_name = "DIR|URL")]
     registry: Option<String>,
     #[command(subcommand)]
@@ -37,7 +37,7 @@ enum What {
         #[arg(short, long, value_enum, default_value = "table")]
         output: get::Format,
     },
-    /// Show a model's versions, which job scores with which, and what the guards have counted
+    /// Show a model's versions, which version each job uses, and the counts of the guards
     Describe {
         model: String,
         #[arg(short, long, value_enum, default_value = "text")]
@@ -46,7 +46,7 @@ enum What {
     /// Show what was changed, when, by whom and why
     History {
         model: String,
-        /// So many of the newest entries, at most 1000
+        /// Number of most recent entries to show, at most 1000
         #[arg(long, value_name = "N", default_value_t = 50)]
         last: u32,
         #[arg(short, long, value_enum, default_value = "table")]
@@ -54,21 +54,21 @@ enum What {
     },
     /// Make a version the champion: jobs switch at their next barrier
     Promote(change::Promote),
-    /// Try a version step by step; guards promote it or take it back
+    /// Roll out a version in steps; guards promote it or roll it back
     Rollout(Box<change::Rollout>),
-    /// End the rollout, or go back to the champion before
+    /// Abort the rollout, or return to the previous champion
     Rollback(change::Common),
-    /// Write a version's ONNX file
+    /// Download the ONNX file of a version
     Pull {
         model: String,
-        /// A number or an alias
+        /// Version number or alias
         #[arg(default_value = CHAMPION)]
         version: String,
-        /// Default: MODEL-NUMBER.onnx
+        /// The file to write (default: MODEL-NUMBER.onnx)
         #[arg(short, long, value_name = "FILE")]
         output: Option<PathBuf>,
     },
-    /// Print what a version says of the rows of a CSV file, as a JSON object for each
+    /// Run a version on the rows of a CSV file and print one JSON object per row
     #[cfg(feature = "small")]
     Test(files::Test),
 }

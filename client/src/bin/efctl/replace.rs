@@ -1,5 +1,5 @@
-//! `efctl submit FILE --replace JOB`: a running job gets another text in place. The command ends when that has completed its
-//! first checkpoint, or when the job has gone back to the text before.
+//! `efctl submit FILE --replace JOB`: upgrades a running job to a new revision in place. The command ends when that
+//! revision has completed its first checkpoint, or when the job has rolled back to the previous one.
 
 use super::exit::Exit;
 use super::session::Session;
@@ -8,16 +8,18 @@ use ef_client::remote::ENDED;
 use ef_proto::wire::generated::control::{Job, JobRequest, SubmitResponse};
 use std::ops::ControlFlow::{Break, Continue};
 
-/// The job that is to get another text. An older coordinator would take the text for a new job.
+/// Looks up the job to replace. Fails on an older coordinator, which would run the SQL as a new job.
 pub async fn find(job: &str, session: &Session) -> Result<Job, Exit> {
     let found = session.client.describe_job(JobRequest { job: job.into() }).await?.job.unwrap_or_default();
     match found.revision {
-        0 => Err(Exit::Failed("the coordinator is of an older version, which replaces no job; update it first".into())),
+        0 => Err(Exit::Failed(
+            "the coordinator is of an older version, which cannot replace jobs; update it first".into(),
+        )),
         _ => Ok(found),
     }
 }
 
-/// Waits for what becomes of it; None: says only that it is on its way.
+/// Waits for the outcome of the replacement. If `wait` is None, only reports that it has started.
 pub async fn outcome(response: &SubmitResponse, wait: Option<Wait>, session: &mut Session) -> Result<(), Exit> {
     let SubmitResponse { job: id, name, revision, unchanged, .. } = response;
     if !unchanged {
@@ -42,7 +44,7 @@ async fn settled(id: &str, revision: u32, wait: Wait, session: &mut Session) -> 
         let under_way = last.revision == revision && ["WAITING", "STARTING"].contains(&last.state.as_str());
         Ok(if under_way && !ended(&job) { Continue(job) } else { Break(job) })
     });
-    let waited = session.unless_interrupted(format!("the replacement of job {id} goes on"), look).await?;
+    let waited = session.unless_interrupted(format!("the replacement of job {id} continues"), look).await?;
     let job = wait::reached(waited, wait, |job| {
         let stage = job.replacement.as_ref().map_or("", |last| &last.state);
         format!("job {} is {}, and its revision {revision} {stage}", wait::named(job), job.state)
@@ -52,7 +54,7 @@ async fn settled(id: &str, revision: u32, wait: Wait, session: &mut Session) -> 
     if job.revision == revision && !given_up {
         return Ok(());
     }
-    let why = if given_up { last.reason } else { format!("revision {} has taken its place", job.revision) };
-    let then = if ended(&job) { String::new() } else { format!("; revision {} goes on", job.revision) };
+    let why = if given_up { last.reason } else { format!("revision {} has superseded it", job.revision) };
+    let then = if ended(&job) { String::new() } else { format!("; revision {} keeps running", job.revision) };
     Err(Exit::Failed(format!("job {} does not run revision {revision}: {why}{then}", wait::named(&job))))
 }

@@ -1,4 +1,4 @@
-//! `efctl rescale JOB`: other parallelisms, by way of a checkpoint.
+//! `efctl rescale JOB`: changes the parallelism of operators by restarting them from a checkpoint.
 
 use super::exit::Exit;
 use super::session::Session;
@@ -13,22 +13,22 @@ use std::ops::ControlFlow::{Break, Continue};
 #[derive(clap::Args)]
 #[command(group(ArgGroup::new("what").required(true).multiple(true).args(["parallelism", "operator"])))]
 pub struct Args {
-    /// Id or name
+    /// Job id or name
     job: String,
-    /// Parallel subtasks of each operator that is not named
+    /// Parallelism of all operators not named with --operator
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
     parallelism: Option<u32>,
-    /// Parallel subtasks of one operator, by id or name; may be given several times
+    /// Parallelism of one operator, by id or name; may be given several times
     #[arg(long, value_name = "NAME=N", value_parser = operator)]
     operator: Vec<(String, u32)>,
-    /// Show what would change, and change nothing
+    /// Show what would change without changing it
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
     #[command(flatten)]
     wait: Wait,
 }
 
-/// Names of operators may hold an equals sign.
+/// Parses `NAME=N` at the last equals sign, because operator names may contain one.
 fn operator(text: &str) -> Result<(String, u32), String> {
     let found = text.rsplit_once('=').and_then(|(name, n)| Some((name.to_string(), n.parse().ok()?)));
     found
@@ -49,7 +49,10 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
     let RescaleJobResponse { job, operators, restarting, untouched } = &response;
     session.print(&views::rescaled(operators).to_string())?;
     let verb = if dry_run { "would restart" } else { "restart" };
-    session.line(format_args!("job {job}: {restarting} subtasks {verb}, {untouched} go on{}", wait::dry(dry_run)))?;
+    session.line(format_args!(
+        "job {job}: {restarting} subtasks {verb}, {untouched} keep running{}",
+        wait::dry(dry_run)
+    ))?;
     if wait.is_wanted() { rescaled(&response, wait, session).await } else { Ok(()) }
 }
 
@@ -67,7 +70,7 @@ async fn rescaled(response: &RescaleJobResponse, wait: Wait, session: &mut Sessi
         let runs = job.state == "RUNNING" && response.operators.iter().all(is_so);
         Ok(if runs || ENDED.contains(&job.state.as_str()) { Break(job) } else { Continue(job) })
     });
-    let waited = session.unless_interrupted(format!("the rescaling of job {id} goes on"), done).await?;
+    let waited = session.unless_interrupted(format!("the rescaling of job {id} continues"), done).await?;
     let job = wait::reached(waited, wait, |job| {
         let cause = if job.state == "RUNNING" { ", and its rescaling still waits for a checkpoint" } else { "" };
         format!("job {} is {}{cause}", wait::named(job), job.state)

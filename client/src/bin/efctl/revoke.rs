@@ -1,4 +1,4 @@
-//! `efctl revoke worker|site NAME`: a machine that was lost or stolen is no longer a member.
+//! `efctl revoke worker|site NAME`: revokes the cluster membership of a lost or stolen machine.
 
 use super::exit::Exit;
 use super::session::Session;
@@ -12,7 +12,7 @@ use ef_proto::wire::generated::access::*;
 pub struct Args {
     role: Role,
     name: String,
-    /// Check whether there is such a member, and revoke none
+    /// Check that the member exists without revoking it
     #[arg(long)]
     dry_run: bool,
 }

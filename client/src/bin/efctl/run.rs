@@ -18,13 +18,13 @@ pub struct Args {
     job: JobArgs,
     #[command(flatten)]
     run: Flags,
-    /// Answer efctl and other tools here while the job runs, as a coordinator does; port 0 takes a free one
+    /// Serve the coordinator API for efctl and other tools here while the job runs; port 0 picks a free port
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<SocketAddr>,
-    /// Serve the web page, the HTTP API and metrics here (with --listen: 127.0.0.1:7071, or a free port if that is taken)
+    /// Serve the web UI, the HTTP API and metrics here (with --listen: 127.0.0.1:7071, or a free port if that is taken)
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<SocketAddr>,
-    /// Listen on other addresses than this machine's own without TLS: in a network that you trust
+    /// Allow listening on non-loopback addresses without TLS; use only in a trusted network
     #[arg(long, requires = "ports")]
     insecure: bool,
     #[command(flatten)]
@@ -43,8 +43,8 @@ pub fn run(args: Args) -> Result<(), Exit> {
     args.run.finish(ended)
 }
 
-/// Warnings of the runtime go to stderr; RUST_LOG says otherwise.
+/// Logs warnings to stderr. `RUST_LOG` overrides the level.
 pub fn start_log(log: LogFlags) {
-    // Fails only if a log is set up already.
+    // Fails only if logging is already initialized.
     let _ = tracing_subscriber::registry().with(log.layer("warn")).try_init();
 }

@@ -1,4 +1,4 @@
-//! `efctl savepoint create|list|describe|dispose`: checkpoints that belong to the user, who decides how long they stay.
+//! `efctl savepoint create|list|describe|dispose`. Savepoints are checkpoints that the user owns and deletes.
 
 use super::describe::{self, Output};
 use super::exit::Exit;
@@ -18,7 +18,7 @@ pub struct Args {
 
 #[derive(Subcommand)]
 enum What {
-    /// Copy a job's state to where it stays until it is disposed of; the job goes on
+    /// Create a savepoint of a running job; it is retained until you dispose of it
     Create(Create),
     /// List savepoints, of all jobs or of one
     #[command(visible_alias = "ls")]
@@ -27,7 +27,7 @@ enum What {
         #[arg(short, long, value_enum, default_value = "table")]
         output: get::Format,
     },
-    /// Show what a savepoint holds
+    /// Show the contents of a savepoint
     Describe {
         #[arg(value_name = "ID|PATH")]
         savepoint: String,
@@ -39,7 +39,7 @@ enum What {
     Dispose {
         #[arg(value_name = "ID|PATH")]
         savepoint: String,
-        /// Let the coordinator check whether it could, and delete nothing
+        /// Check whether the savepoint can be deleted without deleting it
         #[arg(long)]
         dry_run: bool,
     },
@@ -47,12 +47,12 @@ enum What {
 
 #[derive(clap::Args)]
 struct Create {
-    /// Id or name
+    /// Job id or name
     job: String,
-    /// Directory or URL below which it is made (default: beside the cluster's state)
+    /// Directory or URL to create the savepoint in (default: next to the cluster's state)
     #[arg(value_name = "DIR")]
     directory: Option<String>,
-    /// Let the coordinator check whether it could, and make none
+    /// Check whether a savepoint can be created without creating one
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
     #[command(flatten)]
@@ -94,10 +94,10 @@ async fn create(args: Create, session: &mut Session) -> Result<(), Exit> {
     complete(id, wait, session).await
 }
 
-/// Waits until it is complete, and says where it is.
+/// Waits until the savepoint is complete and prints its path.
 pub async fn complete(id: &str, wait: Wait, session: &mut Session) -> Result<(), Exit> {
     let client = session.client.clone();
-    let goes_on = format!("savepoint {id} goes on; `efctl savepoint describe {id}` shows it");
+    let goes_on = format!("savepoint {id} continues; `efctl savepoint describe {id}` shows it");
     let waited = session.unless_interrupted(goes_on, client.wait_savepoint(id, wait.limit())).await?;
     let done = wait::reached(waited, wait, |savepoint| format!("savepoint {id} is {}", savepoint.state))?;
     match done.state.as_str() {

@@ -1,6 +1,6 @@
-//! `efctl serve`: a whole cluster in one process, for a machine at the edge or a small server. The replicated log, the
-//! worker and, unless it is elsewhere, the state store are in its data directory: killed at any moment, it goes on where it
-//! was.
+//! `efctl serve`: a whole cluster in one process, for an edge machine or a small server. The data directory holds the
+//! replicated log, the worker's files and, by default, the state store, so the process resumes after being killed at
+//! any moment.
 
 use super::exit::Exit;
 use ef_client::output::print;
@@ -24,33 +24,34 @@ use tracing_subscriber::prelude::*;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Jobs, checkpoints and live state of this machine; created if need be
+    /// Directory for this machine's jobs, checkpoints and working state; created if missing
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Where checkpoints go: a directory, or s3://, gs://, az://, abfs:// (default: state in the data directory)
+    /// Checkpoint storage: a directory, or s3://, gs://, az://, abfs:// (default: state in the data directory)
     #[arg(long, value_name = "DIR|URL")]
     state: Option<String>,
-    /// Where efctl dials in; port 0 takes a free one
+    /// Address that efctl connects to; port 0 picks a free port
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7070")]
     listen: SocketAddr,
-    /// The web page, the HTTP API and metrics (default: 127.0.0.1:7071, or a free port if that is taken)
+    /// Address of the web UI, the HTTP API and metrics (default: 127.0.0.1:7071, or a free port if that is taken)
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<SocketAddr>,
-    /// How many subtasks of a job may run here (default: four for each core)
+    /// Number of task slots, which limits a job's parallelism here (default: four per core)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
     slots: Option<u32>,
-    /// Memory for state: 512MiB, or 60% of the machine's (default: half of it, 4 GiB at most)
+    /// Memory for state, such as 512MiB or 60% (default: half of the machine's memory, at most 4 GiB)
     #[arg(long, value_name = "SIZE|SHARE")]
     memory: Option<String>,
-    /// Room for the data directory: 10GiB, or 50% of the disk (default: the whole disk)
+    /// Disk budget of the data directory, such as 10GiB or 50% (default: the whole disk)
     #[arg(long, value_name = "SIZE|SHARE")]
     disk: Option<String>,
     #[command(flatten)]
     place: Place,
-    /// Where connectors find secrets, one a file (default: EDGEFLOW_SECRETS_DIR); then in variables EDGEFLOW_SECRET_<NAME>
+    /// Directory with one file per connector secret (default: EDGEFLOW_SECRETS_DIR); the variables
+    /// EDGEFLOW_SECRET_<NAME> are the fallback
     #[arg(long, value_name = "DIR")]
     secrets_dir: Option<PathBuf>,
-    /// Listen on other addresses than this machine's own without TLS and login: in a network that you trust
+    /// Allow listening on non-loopback addresses without TLS and login; use only in a trusted network
     #[arg(long)]
     insecure: bool,
     #[command(flatten)]
@@ -76,7 +77,7 @@ async fn serve(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<(), Error> {
     let given = args.place.given(labels.clone(), args.tls.files(), args.insecure);
     let parent = given.settle(&args.data_dir, nonce).await?;
     service.watch_disk(parent.as_ref());
-    // With a parent the coordinator is in a place; the worker is where the coordinator is.
+    // With a parent, the tier, site and labels are those of the link to the parent. The worker shares them with the coordinator.
     let (tier, site, labels) = match &parent {
         Some(parent) => (parent.tier, parent.site.clone(), parent.labels.clone()),
         None => (args.place.tier.unwrap_or(Tier::Cloud), args.place.site.unwrap_or_default(), labels),
@@ -88,7 +89,7 @@ async fn serve(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<(), Error> {
         labels,
         ..Config::new(state)
     };
-    // Rows between the worker's bridges and the coordinator need no port.
+    // The worker's bridges and the coordinator exchange rows in process, without a port.
     let (sources, sources_within) = inside();
     let (relay, relay_within) = inside();
     let bridges = Bridges::new(Some((Way::Inside(relay), vec!["http://coordinator".into()])));
@@ -113,7 +114,7 @@ async fn serve(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<(), Error> {
     })
     .await?;
     let line = format!("{}\n", coordinator.ready);
-    // The process that started this one may have closed the pipe; the service works on.
+    // Ignore write errors: the parent process may have closed the pipe, and the service must keep running.
     let mut ready = move || drop(print(&line));
     let leader = (&config, coordinator.handle.clone());
     let ended = service.work(leader, bridges, args.secrets_dir, &mut ready, coordinator.ended()).await;

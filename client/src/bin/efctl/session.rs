@@ -1,5 +1,5 @@
-//! What a command that asks a coordinator is given: the client, where to print, what time it is, and whether somebody
-//! has pressed Ctrl-C. Tests give it their own of each.
+//! The environment of a command that talks to a coordinator: client, output streams, clock and Ctrl-C handling. Tests
+//! replace each of them.
 
 use super::connection::{Connection, Environment, Target};
 use super::exit::Exit;
@@ -12,22 +12,22 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::Notify;
 
-/// How often tables that are watched are asked for.
+/// Refresh interval of watched tables.
 const REFRESH: Duration = Duration::from_secs(1);
 
 pub struct Session {
     pub client: Client,
-    /// The context in use, which commands that change something tell.
+    /// The current context's name, printed by commands that change something.
     pub context: Option<String>,
     /// The context whose token is used.
     pub login: Option<(Store, String)>,
     /// Milliseconds since the epoch.
     pub now: fn() -> u64,
-    /// Whether what is printed goes to a terminal.
+    /// Whether stdout is a terminal.
     pub terminal: bool,
     pub refresh: Duration,
     pub interrupt: Interrupt,
-    /// Answers typed at a terminal. None: a script runs this command, or its question would not be seen.
+    /// Input for interactive prompts. None if stdin or stderr is not a terminal.
     pub person: Option<Box<dyn BufRead>>,
     out: Box<dyn Write>,
     err: Box<dyn Write>,
@@ -55,7 +55,7 @@ impl Session {
         }
     }
 
-    /// One that keeps what is printed, for tests.
+    /// A session that captures its output, for tests.
     #[cfg(test)]
     pub fn with(client: Client, out: Box<dyn Write>, err: Box<dyn Write>, interrupt: Arc<Notify>) -> Session {
         Session {
@@ -70,7 +70,7 @@ impl Session {
         }
     }
 
-    /// While the cluster's root is replaced, the token is to name the new one before the old one is dropped.
+    /// During a root certificate replacement, updates the saved token to name the new root before the old one is dropped.
     pub fn follow_root(&mut self) {
         let Some(root) = self.client.newer_root() else { return };
         let Some((store, name)) = &self.login else {
@@ -83,7 +83,7 @@ impl Session {
             context.as_mut().map_or(Ok(()), |context| context.follow(root))
         });
         if let Err(error) = kept {
-            self.tell(format_args!("the cluster's new root cannot be kept: {error}"));
+            self.tell(format_args!("the cluster's new root cannot be saved: {error}"));
         }
     }
 
@@ -91,7 +91,7 @@ impl Session {
         (self.now)()
     }
 
-    /// Text on stdout. The error is how the command ends: done, if nobody reads any more.
+    /// Writes to stdout. The error is the command's outcome: `Exit::Done` if the reader has closed the pipe.
     pub fn print(&mut self, text: &str) -> Result<(), Exit> {
         match output::write(&mut *self.out, text) {
             Ok(true) => Ok(()),
@@ -104,12 +104,12 @@ impl Session {
         self.print(&format!("{line}\n"))
     }
 
-    /// A line on stderr, if anybody is there to read it.
+    /// Writes a line to stderr, ignoring errors.
     pub fn tell(&mut self, line: impl Display) {
         let _ = writeln!(self.err, "{line}");
     }
 
-    /// Whether somebody answers with yes.
+    /// Asks a yes/no question and returns whether the user answered yes.
     pub fn agrees(&mut self, question: &str) -> bool {
         let Some(person) = &mut self.person else { return false };
         let _ = write!(self.err, "{question} [y/N] ").and_then(|()| self.err.flush());
@@ -117,7 +117,7 @@ impl Session {
         person.read_line(&mut answer).is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
     }
 
-    /// The work's result, unless Ctrl-C comes first; then `goes_on` is told, which says what goes on and how to end it.
+    /// Awaits `work`. On Ctrl-C, prints the given message instead, which explains what is still running and how to stop it.
     pub async fn unless_interrupted<T, E>(
         &mut self,
         goes_on: impl Display,
@@ -140,7 +140,7 @@ impl Session {
 #[derive(Clone)]
 pub enum Interrupt {
     Keyboard,
-    /// The library of tests must not get signals.
+    /// Simulated Ctrl-C, because the test process must not receive real signals.
     #[cfg_attr(not(test), expect(dead_code, reason = "made by tests only"))]
     Test(Arc<Notify>),
 }
@@ -148,7 +148,7 @@ pub enum Interrupt {
 impl Interrupt {
     pub async fn happens(&self) {
         match self {
-            // Without a handler Ctrl-C ends the process, which is all that can be done then.
+            // If no handler can be installed, Ctrl-C simply ends the process.
             Interrupt::Keyboard if tokio::signal::ctrl_c().await.is_err() => std::future::pending().await,
             Interrupt::Keyboard => {}
             Interrupt::Test(notify) => notify.notified().await,
@@ -161,7 +161,7 @@ fn asks_person() -> bool {
 }
 
 fn wall_ms() -> u64 {
-    #[expect(clippy::disallowed_methods, reason = "ages for the person at the terminal")]
+    #[expect(clippy::disallowed_methods, reason = "ages shown to the user need the wall clock")]
     let now = SystemTime::now();
     now.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }

@@ -1,4 +1,4 @@
-//! `efctl stop JOB`: the sources stop, what is under way is processed, a last checkpoint is taken, sinks publish.
+//! `efctl stop JOB`: stops the sources, processes the rows in flight, takes a final checkpoint, and lets the sinks publish.
 
 use super::exit::Exit;
 use super::savepoint;
@@ -9,18 +9,18 @@ use ef_proto::wire::generated::control::{StopJobRequest, StopJobResponse};
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Id or name
+    /// Job id or name
     job: String,
-    /// Leave a savepoint, below DIR or beside the cluster's state. Sites keep their parts for the first job that starts from it
+    /// Take a savepoint, in DIR or next to the cluster's state. Sites retain their parts for the first job that starts from it
     #[arg(long, value_name = "DIR", num_args = 0..=1, default_missing_value = "")]
     savepoint: Option<String>,
-    /// Fire all windows, as if the inputs had ended for good
+    /// Fire all windows, as if the inputs had ended
     #[arg(long)]
     drain: bool,
-    /// Let the coordinator check whether it could, and stop nothing
+    /// Check whether the job can be stopped without stopping it
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
-    /// Stop it also while sites are away that run parts of it; rows that wait there are lost. Not needed with --savepoint alone
+    /// Stop even if sites that run parts of the job are offline; rows buffered there are lost. Not needed with --savepoint alone
     #[arg(long)]
     force: bool,
     #[command(flatten)]

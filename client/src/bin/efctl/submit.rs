@@ -1,5 +1,5 @@
-//! `efctl submit FILE`: the file is planned here first, so that errors name line and column and models are looked at
-//! where their files are; then the coordinator plans it again and runs it.
+//! `efctl submit FILE`: plans the file locally first, so that errors have a line and column and model files can be
+//! inspected. The coordinator then plans it again and runs it.
 
 use super::describe::{Output, shown};
 use super::exit::Exit;
@@ -20,25 +20,25 @@ pub struct Args {
     /// The job's name (default: SET 'pipeline.name', or the file's name)
     #[arg(long, conflicts_with = "replace")]
     name: Option<String>,
-    /// Give the text to this job, by id or name: it goes on with its state, and goes back if the text does not start
+    /// Replace the SQL of this job (id or name): it resumes with its state, and rolls back if the new revision does not start
     #[arg(long, value_name = "JOB")]
     replace: Option<String>,
-    /// Do not wait until the text that replaces another has completed its first checkpoint
+    /// Do not wait until the new revision has completed its first checkpoint
     #[arg(long, requires = "replace", conflicts_with_all = ["wait", "dry_run"])]
     detach: bool,
     /// Start with the state of this savepoint, or of a checkpoint by its path
     #[arg(long, value_name = "ID|PATH")]
     from_savepoint: Option<String>,
-    /// Let state go for which the new job has no operator
+    /// Discard state that no operator of the new job can restore
     #[arg(long, requires = "state")]
     allow_non_restored_state: bool,
-    /// Show the plan, where the state would go and what would be lost, and run nothing
+    /// Show the plan, which state would be restored and which would be lost, without running the job
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
-    /// How a dry run is shown
+    /// Output format of a dry run
     #[arg(short, long, value_enum, default_value = "text", requires = "dry_run")]
     output: Output,
-    /// Do not ask before state is lost, as a terminal does
+    /// Do not ask for confirmation on a terminal before state is lost
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -62,7 +62,7 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
         allow_non_restored_state: args.allow_non_restored_state,
         dry_run: args.dry_run,
         models,
-        // The name may be another job's by now.
+        // Send the id, because the name may belong to another job by now.
         replace: replaced.map(|job| job.id).unwrap_or_default(),
         part: None,
     };
@@ -73,7 +73,7 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
         let planned = session.client.submit(SubmitRequest { dry_run: true, ..request.clone() }).await?;
         let Left { lost, changed } = left_by(&planned);
         lost.iter().chain(&changed).for_each(|line| session.tell(line));
-        if !lost.is_empty() && !session.agrees("Go on?") {
+        if !lost.is_empty() && !session.agrees("Continue?") {
             return Err(Exit::Failed("nothing has changed".into()));
         }
     }
@@ -94,7 +94,7 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
     if !args.wait.is_wanted() {
         return Ok(());
     }
-    // All of them: the job is new.
+    // The job is new, so show its events from the start.
     let events = session.client.watch_events(&response.job, true);
     let job = wait::job_end(session, &response.job, args.wait, events).await?;
     match job.state.as_str() {
@@ -103,13 +103,13 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
     }
 }
 
-/// A text as a coordinator takes it.
+/// A job's SQL and files, ready to be sent to a coordinator.
 pub struct Planned {
     pub sql: String,
     pub name: String,
-    /// Path → plan.v1.Model; what `planner::descriptor_key` says → a descriptor; `planner::module_key` → a module.
+    /// Maps a path to a `plan.v1.Model`, a `planner::descriptor_key` to a descriptor, and a `planner::module_key` to a module.
     pub models: BTreeMap<String, Vec<u8>>,
-    /// Notices that have been told.
+    /// Notices that have already been printed.
     told: Vec<String>,
 }
 
@@ -122,7 +122,7 @@ pub fn plan(mut sql: String, file: String, named: Option<String>, job: &JobArgs)
     files.notices.iter().for_each(ef_client::output::tell);
     let mut name = plan.name;
     if is_named && name != given {
-        // The command line is above the file. The last SET counts; behind all else it moves no line.
+        // `--name` overrides the file. The last SET wins, and appending it does not change any line numbers.
         sql.push_str(&format!("\n;\nSET 'pipeline.name' = '{}';\n", given.replace('\'', "''")));
         name = given;
     }
@@ -136,7 +136,7 @@ fn plan(sql: String, file: String, named: Option<String>, _: &JobArgs) -> Result
     Ok(Planned { sql, name: named.unwrap_or(file), models: BTreeMap::new(), told: Vec::new() })
 }
 
-/// A path as the coordinator must see it: an id (which has no slash) or a URL as it is, a path from the root on.
+/// Makes a path absolute for the coordinator. An id (which has no slash) or a URL is returned unchanged.
 pub fn absolute(place: &str) -> String {
     if !place.contains('/') || place.contains("://") {
         return place.to_string();
@@ -144,7 +144,7 @@ pub fn absolute(place: &str) -> String {
     std::path::absolute(place).map_or_else(|_| place.to_string(), |path| path.display().to_string())
 }
 
-/// As [`absolute`], for what can only be a place.
+/// Like [`absolute`], for an argument that is always a path or URL, never an id.
 pub fn absolute_directory(place: &str) -> String {
     match place {
         "" => String::new(),
@@ -153,7 +153,7 @@ pub fn absolute_directory(place: &str) -> String {
     }
 }
 
-/// What the new text does to the job's state, here and at sites.
+/// The state that the new revision drops or changes, here and at sites.
 fn left_by(response: &SubmitResponse) -> Left {
     left(&[&response.mapping[..], &response.at_sites].concat())
 }
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_reach_the_coordinator_without_the_directory_they_were_typed_in() {
+    fn relative_paths_are_made_absolute_for_the_coordinator() {
         let here = std::env::current_dir().expect("a directory");
         let below = |path: &str| here.join(path).display().to_string();
         let cases = [

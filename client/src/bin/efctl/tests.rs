@@ -1,4 +1,4 @@
-//! Every command that asks a coordinator, from its arguments to its output and exit code, against a fake one.
+//! Tests every remote command against a fake coordinator, from its arguments to its output and exit code.
 
 mod access;
 mod jobs;
@@ -33,7 +33,7 @@ impl Page {
         String::from_utf8(self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()).expect("text")
     }
 
-    /// Returns as soon as it reads so.
+    /// Waits until the captured output contains `part`.
     async fn has(&self, part: &str) {
         let seen = async {
             while !self.text().contains(part) {
@@ -61,7 +61,7 @@ struct Efctl {
     out: Page,
     err: Page,
     interrupt: Arc<Notify>,
-    /// What somebody at the terminal types. None: there is nobody.
+    /// Simulated terminal input. None: the command is not interactive.
     types: Option<&'static str>,
 }
 
@@ -85,7 +85,7 @@ impl Efctl {
     }
 }
 
-/// What an invocation left.
+/// The exit status and output of an invocation.
 #[derive(Debug)]
 struct Ran {
     exit: Exit,
@@ -100,14 +100,14 @@ async fn efctl(fake: &Fake, args: &[&str]) -> Ran {
 }
 
 impl Ran {
-    /// What it printed, having done what it should.
+    /// Asserts success and returns stdout.
     #[track_caller]
     fn done(self) -> String {
         assert_eq!(self.exit, Exit::Done, "{self:?}");
         self.out
     }
 
-    /// The message of a failure with this exit code.
+    /// Asserts failure with this exit code and returns the message.
     #[track_caller]
     fn failed(self, code: u8) -> String {
         assert_eq!(self.exit.code(), code, "{self:?}");
@@ -122,7 +122,7 @@ fn assert_has(text: &str, parts: &[&str]) {
     }
 }
 
-/// A job that runs, and a worker.
+/// Sets up one running job and one worker.
 fn small(world: &mut World) {
     world.job("pumps-1", "pumps", "RUNNING");
     world.worker("w1", "cloud");
@@ -198,7 +198,7 @@ async fn a_dry_run_is_passed_on_to_the_coordinator() {
 }
 
 #[tokio::test]
-async fn a_coordinator_out_of_reach_is_told_with_what_to_do() {
+async fn unreachable_coordinator_error_includes_advice() {
     let message = match Efctl::new().run("http://127.0.0.1:1", &["get", "jobs"]).await {
         Exit::Failed(message) => message,
         other => panic!("{other:?}"),

@@ -1,4 +1,4 @@
-//! `efctl token create|list|revoke`: what machines join the cluster with, and what people and tools call it with.
+//! `efctl token create|list|revoke`: manages join tokens for machines and login tokens for users and tools.
 
 use super::exit::Exit;
 use super::get::{self, Format};
@@ -11,7 +11,7 @@ use ef_proto::place::Tier;
 use ef_proto::wire::generated::access::*;
 use std::time::Duration;
 
-/// How long a machine's token lives, unless it is told.
+/// Default lifetime of a machine's token.
 const MACHINE: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(clap::Args)]
@@ -22,7 +22,7 @@ pub struct Args {
 
 #[derive(Subcommand)]
 enum What {
-    /// Make a token, and print it this once
+    /// Create a token and print it; it cannot be shown again
     Create(Create),
     /// List tokens, without their secrets
     #[command(visible_alias = "ls")]
@@ -30,10 +30,10 @@ enum What {
         #[arg(short, long, value_enum, default_value = "table")]
         output: Format,
     },
-    /// Let a token be of no use from now on; machines that joined with it stay
+    /// Revoke a token; machines that have already joined with it remain members
     Revoke {
         id: String,
-        /// Check whether there is such a token, and revoke none
+        /// Check that the token exists without revoking it
         #[arg(long)]
         dry_run: bool,
     },
@@ -41,28 +41,28 @@ enum What {
 
 #[derive(clap::Args)]
 struct Create {
-    /// Machines join as worker or site; people and tools look (viewer), run jobs (operator), or do everything (admin)
+    /// Machines join as worker or site; users and tools can read (viewer), run jobs (operator), or do everything (admin)
     #[arg(long, value_enum)]
     role: Role,
     /// The tier that the machine will be in
     #[arg(long, value_name = "T", value_parser = tier)]
     tier: Option<String>,
-    /// The sites that the machine may be in, as in hall-*
+    /// Pattern of the sites that the machine may be in, such as hall-*
     #[arg(long, value_name = "PATTERN")]
     site: Option<String>,
-    /// How often it may be used; 0 for any number [default: 1 for machines, any number for people]
+    /// How many times the token may be used; 0 for unlimited [default: 1 for machines, unlimited for users]
     #[arg(long, value_name = "N")]
     uses: Option<u32>,
-    /// How long it may be used, as in 24h or 30d, or `never` for no end [default: 24h for machines, no end for people]
+    /// Lifetime of the token, such as 24h or 30d, or `never` to never expire [default: 24h for machines, never for users]
     #[arg(long, value_name = "D", value_parser = lifetime)]
     expires: Option<Duration>,
-    /// The name of the person or tool that gets the token; it stands beside each change
+    /// Name of the user or tool that gets the token; it is recorded with each change
     #[arg(long, value_name = "WHO")]
     name: Option<String>,
-    /// Only for jobs with such names, as in line-1/*; may be given several times
+    /// Restrict the token to jobs whose names match, such as line-1/*; may be given several times
     #[arg(long, value_name = "PATTERN")]
     jobs: Vec<String>,
-    /// Check whether you may, and make none
+    /// Check permissions without creating a token
     #[arg(long)]
     dry_run: bool,
 }
@@ -76,7 +76,7 @@ enum Role {
     Admin,
 }
 
-/// The name of a tier.
+/// Parses a tier and returns its canonical name.
 pub fn tier(text: &str) -> Result<String, String> {
     Tier::parse(text).map(|tier| tier.name().to_string()).ok_or_else(|| {
         let all: Vec<&str> = Tier::ALL.iter().map(|tier| tier.name()).collect();
@@ -84,7 +84,7 @@ pub fn tier(text: &str) -> Result<String, String> {
     })
 }
 
-/// Zero: no end.
+/// Parses a token lifetime. Zero means that the token never expires.
 fn lifetime(text: &str) -> Result<Duration, String> {
     if text == "never" {
         return Ok(Duration::ZERO);
@@ -126,7 +126,7 @@ async fn create(args: Create, session: &mut Session) -> Result<(), Exit> {
     let role_name = role.to_possible_value().expect("no role is hidden").get_name().to_string();
     if machine && (name.is_some() || !jobs.is_empty()) {
         return Err(Exit::Usage(format!(
-            "--name and --jobs are for people; a {role_name} is accepted by --tier and --site"
+            "--name and --jobs are for users; a {role_name} token takes --tier and --site"
         )));
     }
     if !machine && (tier.is_some() || site.is_some()) {
@@ -137,7 +137,7 @@ async fn create(args: Create, session: &mut Session) -> Result<(), Exit> {
     let uses = uses.unwrap_or(u32::from(machine));
     let lifetime = expires.unwrap_or(if machine { MACHINE } else { Duration::ZERO });
     if dry_run {
-        // Only those who may make tokens may list them.
+        // Listing tokens needs the same permission as creating them.
         session.client.list_tokens(ListTokensRequest {}).await?;
         return session.line(format_args!("token of role {role_name} not created (dry run)"));
     }
@@ -159,7 +159,7 @@ async fn create(args: Create, session: &mut Session) -> Result<(), Exit> {
     };
     let until =
         if lifetime.is_zero() { String::new() } else { format!(" within {}", human::age(lifetime.as_millis() as u64)) };
-    // Where the token itself goes to a file or a variable, what is told here may go to a log.
+    // If the token is redirected to a file or variable, stderr may end up in a log, so do not repeat the token there.
     let shown = if session.terminal { text.as_str() } else { "TOKEN" };
     let elsewhere = session.client.for_others();
     session.tell(match role {
@@ -172,7 +172,8 @@ async fn create(args: Create, session: &mut Session) -> Result<(), Exit> {
             elsewhere.as_deref().unwrap_or("HOST:PORT")
         ),
         _ => format!(
-            "it is shown this once, and may be used {uses}{until}; its owner is asked for it by\n  efctl login {}",
+            "it is shown only once, and may be used {uses}{until}; its owner enters it when running\n  efctl \
+             login {}",
             elsewhere.as_ref().map_or_else(|| "https://HOST:PORT".into(), |_| session.client.urls())
         ),
     });

@@ -1,4 +1,4 @@
-//! `efctl top`: what the cluster does, refreshed once a second on a terminal, once anywhere else.
+//! `efctl top`: shows cluster activity. Refreshes every second on a terminal, and prints once otherwise.
 
 use super::exit::Exit;
 use super::session::Session;
@@ -10,18 +10,18 @@ use ef_client::terminal;
 use ef_proto::error::{Code, Error};
 use ef_proto::wire::generated::control::*;
 
-/// Cursor to the corner; each line is cleared as it is written, and what is below the last one. Clearing all at once
-/// would flicker.
+/// Moves the cursor to the top left. Each line is cleared as it is written, then the rest of the screen, because
+/// clearing everything at once would flicker.
 const HOME: &str = "\x1b[H";
 const CLEAR_LINE: &str = "\x1b[K\n";
 const CLEAR_BELOW: &str = "\x1b[J";
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Only these
+    /// Show only jobs or only workers
     #[arg(value_enum)]
     what: Option<What>,
-    /// Print once and leave
+    /// Print once and exit
     #[arg(long)]
     once: bool,
 }
@@ -46,14 +46,14 @@ pub async fn run(args: Args, session: &mut Session) -> Result<(), Exit> {
         tokio::time::sleep(session.refresh).await;
         text = match page(args.what, session).await {
             Ok(text) => text,
-            // It stays on the screen until the coordinator is back.
+            // Show the error until the coordinator is reachable again.
             Err(error) if matches!(error.code, Code::Unavailable | Code::NotLeader) => format!("{error}\n"),
             Err(error) => return Err(error.into()),
         };
     }
 }
 
-/// What fits: a line that wraps, or one too many, would scroll away what the next page is to be written over.
+/// Crops the text to the terminal size. A wrapped or extra line would scroll the screen and misalign the next refresh.
 fn fit(text: &str, size: Option<(usize, usize)>) -> String {
     let Some((columns, rows)) = size else { return text.into() };
     let lines = text.lines().take(rows.saturating_sub(1));

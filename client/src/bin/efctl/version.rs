@@ -1,4 +1,4 @@
-//! `efctl version`: the version, and what this build can do.
+//! `efctl version`: prints the version and the features of this build.
 
 use super::exit::{self, Exit};
 

@@ -1,4 +1,4 @@
-//! `--wait[=LIMIT]`, which many commands have: following a job to its end, and what that end means.
+//! The `--wait[=LIMIT]` flag of many commands: follows a job until it ends, and maps its final state to an exit code.
 
 use super::exit::Exit;
 use super::session::Session;
@@ -15,13 +15,13 @@ const LAST_EVENTS: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Clone, Copy, Default)]
 pub struct Wait {
-    /// Wait until it is done, at most for LIMIT, as in 30s or 5min
+    /// Wait for completion, for at most LIMIT, such as 30s or 5min
     #[arg(long, value_name = "LIMIT", num_args = 0..=1, require_equals = true, value_parser = limit)]
     wait: Option<Option<Duration>>,
 }
 
 pub fn limit(text: &str) -> Result<Duration, String> {
-    // A plain number would be milliseconds, which nobody who types it means.
+    // Require a unit: a plain number would mean milliseconds, which users would not expect.
     let has_unit = text.contains(|c: char| c.is_ascii_alphabetic());
     let limit = parse_duration_ms(text).filter(|_| has_unit).map(Duration::from_millis);
     limit.ok_or_else(|| "a duration with its unit, such as 30s or 5min, is accepted".to_string())
@@ -32,13 +32,13 @@ impl Wait {
         self.wait.is_some()
     }
 
-    /// None: as long as it takes.
+    /// The time limit; None if unlimited.
     pub fn limit(self) -> Option<Duration> {
         self.wait.flatten()
     }
 }
 
-/// What was waited for, or exit code 4 with what it is doing instead.
+/// Returns the awaited result or, on timeout, exit code 4 with a description of the current state.
 pub fn reached<T>(waited: Waited<T>, wait: Wait, goes_on: impl FnOnce(&T) -> String) -> Result<T, Exit> {
     match waited {
         Waited::Done(done) => Ok(done),
@@ -49,14 +49,14 @@ pub fn reached<T>(waited: Waited<T>, wait: Wait, goes_on: impl FnOnce(&T) -> Str
     }
 }
 
-/// A stream of a job's events that passes over those so far: whoever stops a job of last year does not want its history.
+/// A stream of a job's events that skips the existing ones, so that stopping a long-running job does not print its history.
 pub async fn events_to_come(session: &Session, job: &str) -> Result<Follow<JobEvent>, Exit> {
     let mut events = session.client.watch_events(job, false);
     while events.next().await?.is_some() {}
     Ok(events)
 }
 
-/// Tells the job's events on stderr until it has ended. `events` may have been opened by the job's name.
+/// Prints the job's events to stderr until the job has ended. `events` may have been opened by the job's name.
 pub async fn job_end(session: &mut Session, job: &str, wait: Wait, events: Follow<JobEvent>) -> Result<Job, Exit> {
     let client = session.client.clone();
     let interrupt = session.interrupt.clone();
@@ -68,13 +68,13 @@ pub async fn job_end(session: &mut Session, job: &str, wait: Wait, events: Follo
             waited = &mut ended => break waited?,
             Some(event) = next(&mut events) => session.tell(describe::event(&event)),
             () = &mut interrupted => {
-                session.tell(format_args!("\njob {job} goes on; `efctl stop {job}` or `efctl cancel {job}` ends it"));
+                session.tell(format_args!("\njob {job} keeps running; `efctl stop {job}` or `efctl cancel {job}` ends it"));
                 return Err(Exit::Interrupted);
             }
         }
     };
     let job = reached(waited, wait, |job| format!("job {} is {}", named(job), job.state))?;
-    // The last events say why; their stream ends with the job.
+    // The last events explain why the job ended. Their stream ends with the job.
     let rest = async {
         while let Some(event) = next(&mut events).await {
             session.tell(describe::event(&event));
@@ -84,7 +84,7 @@ pub async fn job_end(session: &mut Session, job: &str, wait: Wait, events: Follo
     Ok(job)
 }
 
-/// None at the end of the stream. Events are a help while waiting: a stream that fails is over.
+/// The next event, or None at the end of the stream. Events are only informational, so an error just ends the stream.
 async fn next(events: &mut Option<Follow<JobEvent>>) -> Option<JobEvent> {
     let event = events.as_mut()?.next().await.ok().flatten();
     if event.is_none() {
@@ -93,17 +93,17 @@ async fn next(events: &mut Option<Follow<JobEvent>>) -> Option<JobEvent> {
     event
 }
 
-/// `ID (NAME)`.
+/// Formats a job as `ID (NAME)`.
 pub fn named(job: &Job) -> String {
     format!("{} ({})", job.id, job.name)
 }
 
-/// ` (dry run)`, as kubectl says it, behind what would have been done.
+/// The suffix ` (dry run)` for the message of an action that was only simulated, as in kubectl.
 pub fn dry(dry_run: bool) -> impl Display {
     if dry_run { " (dry run)" } else { "" }
 }
 
-/// The job has ended, and this is not how it should have.
+/// The error for a job that ended in an unexpected state.
 pub fn not_as_wanted(job: &Job) -> Exit {
     let verb = match job.state.as_str() {
         "FAILED" => "failed",

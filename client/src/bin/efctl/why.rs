@@ -1,4 +1,4 @@
-//! `efctl why [JOB]`: the findings that the web page shows first, each with its mend.
+//! `efctl why [JOB]`: prints the findings that the web UI shows first, each with its fix.
 
 use super::describe::{Output, shown};
 use super::exit::Exit;
@@ -27,7 +27,7 @@ fn text(Findings { findings, more }: &Findings) -> String {
 
 fn paragraph(finding: &Finding) -> String {
     let head = format!("{}  {} {}", finding.severity.to_uppercase(), finding.about, line(&finding.name));
-    let mend = (!finding.mend.is_empty()).then(|| format!("  Mend: {}", finding.mend));
+    let mend = (!finding.mend.is_empty()).then(|| format!("  Fix: {}", finding.mend));
     let commands = finding.commands.iter().map(|command| format!("    {}", line(command)));
     let lines =
         [head.trim_end().to_string(), format!("  {}", line(&finding.text))].into_iter().chain(mend).chain(commands);

@@ -1,4 +1,4 @@
-//! `efctl cordon|uncordon|drain WORKER`: before a worker is taken away, and after it is back.
+//! `efctl cordon|uncordon|drain WORKER`: prepares a worker for removal, or returns it to service.
 
 use super::exit::Exit;
 use super::session::Session;
@@ -9,7 +9,7 @@ use std::ops::ControlFlow::{Break, Continue};
 #[derive(clap::Args)]
 pub struct Args {
     worker: String,
-    /// Let the coordinator check whether it could, and change nothing
+    /// Check whether the change is possible without making it
     #[arg(long)]
     dry_run: bool,
 }
@@ -17,7 +17,7 @@ pub struct Args {
 #[derive(clap::Args)]
 pub struct DrainArgs {
     worker: String,
-    /// Show which jobs would move, and move none
+    /// Show which jobs would move without moving them
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
     #[command(flatten)]
@@ -49,7 +49,7 @@ pub async fn drain(args: DrainArgs, session: &mut Session) -> Result<(), Exit> {
         let tasks = client.describe_worker(WorkerRequest { worker: id.clone() }).await?.tasks.len();
         Ok(if tasks == 0 { Break(tasks) } else { Continue(tasks) })
     });
-    let goes_on = format!("worker {id} stays cordoned and is drained further; `efctl uncordon {id}` takes it back");
+    let goes_on = format!("worker {id} stays cordoned and continues to drain; `efctl uncordon {id}` undoes this");
     let waited = session.unless_interrupted(goes_on, done).await?;
     wait::reached(waited, wait, |tasks| format!("worker {id} still has {tasks} tasks"))?;
     session.line(format_args!("worker {id} drained"))

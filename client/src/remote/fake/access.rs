@@ -1,4 +1,4 @@
-//! What the fake coordinator knows of tokens, members, its authority and the record of changes; and a certificate for it.
+//! The fake coordinator's tokens, members, certificate authority, audit log and TLS certificate.
 
 use super::{Answer, Service, World};
 use ef_proto::wire::generated::access::access_server::Access;
@@ -10,21 +10,21 @@ use tonic::{Request, Status};
 
 #[derive(Default)]
 pub struct Known {
-    /// What callers must bring as `authorization`. None: nothing.
+    /// The `authorization` header that callers must send. None: no header is required.
     pub bearer: Option<String>,
-    /// What the last call brought.
+    /// The `authorization` header of the last call.
     pub brought: Option<String>,
     pub caller: Caller,
     pub tokens: Vec<Token>,
     pub members: Vec<Member>,
     pub authority: Authority,
-    /// Members renew their certificates, one before each look at the authority.
+    /// If set, one member renews its certificate before each `describe_authority` call.
     pub renewing: bool,
     pub audit: Vec<AuditLine>,
 }
 
 impl World {
-    /// A line as a coordinator stores it.
+    /// Appends an audit line in the format that a coordinator stores.
     pub fn audit(&mut self, index: u64, who: &str, fault: &str) {
         let line = serde_json::json!({
             "index": index * 10, "at_ms": index * 1000, "who": who, "call": "c", "what": "stop", "on": "pumps", "before": "h",
@@ -47,7 +47,7 @@ pub fn now_ms() -> u64 {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_millis() as u64
 }
 
-/// What a coordinator of this cluster serves with.
+/// Issues TLS credentials for a coordinator of this cluster.
 pub fn coordinator(authority: &ef_tls::Authority) -> Current {
     let (key, now_ms) = (Key::new().expect("a key"), now_ms());
     let identity = Identity { cluster: authority.cluster.clone(), role: Role::Coordinator, name: "1".into() };

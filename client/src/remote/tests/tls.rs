@@ -1,4 +1,4 @@
-//! Encrypted connections, and the socket in a data directory: how the coordinator is known, and what is said when it is not.
+//! Tests TLS connections and the Unix socket: how the coordinator is verified, and the errors when verification fails.
 
 use super::super::fake::access::{coordinator, now_ms};
 use super::*;
@@ -13,7 +13,7 @@ fn token(root: Option<Fingerprint>) -> Token {
     Token { root, id: "t1".into(), secret: Secret::new().expect("random") }
 }
 
-/// A coordinator of this authority, which knows this token alone.
+/// Starts a coordinator with a certificate from this authority, which accepts only this token.
 fn cluster(authority: &Authority, token: &Token) -> Fake {
     Fake::start_with(Some(coordinator(authority)), None, |world| {
         world.access.bearer = Some(format!("Bearer {}", token.reveal()));
@@ -34,7 +34,7 @@ async fn coordinator_is_known_by_the_root_that_the_token_names() {
     assert_eq!(ask(&fake.url, Some(&own), None).await, Ok("ada".into()));
     let client = Client::open(&fake.url, Options { token: Some(own.clone()), ..Options::default() }).expect("a URL");
     client.list_jobs(ListJobsRequest {}).await.expect("the token comes with each call");
-    // Another secret is one of a stranger.
+    // A token with a different secret is rejected.
     let error = ask(&fake.url, Some(&token(own.root)), None).await.expect_err("not known");
     assert_eq!(error.code, Code::Denied);
     assert!(error.message.ends_with(&format!("log in with efctl login {}", fake.url)), "{error}");
@@ -60,12 +60,12 @@ async fn coordinator_with_a_certificate_from_outside_is_known_by_its_host_name()
 }
 
 #[tokio::test]
-async fn url_with_the_wrong_scheme_is_told_with_the_right_one() {
+async fn wrong_scheme_error_names_the_right_url() {
     let authority = authority();
     let own = token(authority.root().ok());
     let encrypted = cluster(&authority, &own);
     let plain = encrypted.url.replace("https", "http");
-    // The call was not received, so a change says nothing of "may or may not".
+    // The call was not received, so the error of a mutating call must not contain "may or may not".
     let error = Client::connect(&plain, false).expect("a URL").submit(submit()).await.expect_err("TLS is spoken there");
     let expected = format!(
         "cannot reach the coordinator at {plain}: connections to this port are encrypted; log in with efctl login {}",
@@ -75,7 +75,7 @@ async fn url_with_the_wrong_scheme_is_told_with_the_right_one() {
     let fake = Fake::start(pumps);
     let error = ask(&fake.url.replace("http", "https"), Some(&own), None).await.expect_err("no TLS is spoken there");
     assert!(error.message.ends_with(&format!("are not encrypted; its URL is {}", fake.url)), "{error}");
-    // Where nothing is encrypted the token stays at home.
+    // The token is not sent over an unencrypted connection.
     ask(&fake.url, Some(&own), None).await.expect("no login is needed");
     assert_eq!(fake.world().access.brought, None);
 }
@@ -85,7 +85,7 @@ async fn owner_of_a_data_directory_calls_through_its_socket_however_long_its_pat
     let data = tempfile::tempdir().expect("a temporary directory");
     let long = data.path().join("a,b".repeat(60));
     std::fs::create_dir(&long).expect("writable");
-    // The listener has the same limit, so that it gets its socket by a short way.
+    // The listener has the same path length limit, so it binds its socket through a short path.
     let short = data.path().join("s");
     std::os::unix::fs::symlink(&long, &short).expect("writable");
     let fake = Fake::start_with(None, Some(short.join(SOCKET)), pumps);
@@ -113,7 +113,7 @@ async fn new_root_is_learned_while_the_old_one_vouches_for_it() {
 }
 
 #[tokio::test]
-async fn record_of_changes_goes_on_where_a_lost_connection_cut_it() {
+async fn audit_log_resumes_after_lost_connection() {
     let fake = Fake::start(|world| {
         (1..=4).for_each(|index| world.audit(index, "ada", ""));
         world.cuts.extend([2]);

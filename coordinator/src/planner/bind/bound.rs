@@ -1,23 +1,23 @@
-//! A file after binding.
+//! The result of binding a SQL file.
 
 use crate::planner::logical::catalog::Catalog;
 use crate::planner::text::error::Span;
 use datafusion_expr::LogicalPlan;
 use std::collections::BTreeMap;
 
-/// A file after binding: what it declared and what it runs.
+/// A SQL file after binding: its declarations, settings and INSERT statements.
 #[derive(Debug, Default)]
 pub struct Bound {
     pub catalog: Catalog,
-    /// In the order of the file.
+    /// The INSERT statements, in file order.
     pub inserts: Vec<Insert>,
-    /// The `SET` options in force at the end.
+    /// The `SET` options in effect at the end of the file.
     pub config: BTreeMap<String, Setting>,
     /// A line for each hint that has no effect.
     pub notices: Vec<String>,
 }
 
-/// The value of a `SET 'key' = 'value'`, and the place of the statement.
+/// The value of a `SET 'key' = 'value'`, and the position of the statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setting {
     pub value: String,
@@ -28,9 +28,9 @@ pub struct Setting {
 #[derive(Debug)]
 pub struct Insert {
     pub target: Target,
-    /// Analysed and optimised. For a table: columns in the order of its `Table::sink_schema`, cast to its types.
+    /// The analysed and optimised plan. For a table, its columns have the order and types of `Table::sink_schema`.
     pub plan: LogicalPlan,
-    /// The place of the statement.
+    /// The position of the statement.
     pub span: Span,
 }
 

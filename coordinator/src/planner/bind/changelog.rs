@@ -1,4 +1,4 @@
-//! Calls of `TO_CHANGELOG` and `FROM_CHANGELOG`: the column for the kind of a row, and its values.
+//! Plans calls of `TO_CHANGELOG` and `FROM_CHANGELOG`: the column that holds the row kind, and its values.
 
 use super::columns::{find, place};
 use crate::planner::logical::changelog::{ChangelogNode, Direction};
@@ -10,10 +10,10 @@ use datafusion_sql::sqlparser::ast::Ident;
 use ef_proto::schema::{DataType, RowKind};
 use std::sync::Arc;
 
-/// The default name of the column for the kind of a row.
+/// The default name of the column that holds the row kind.
 const COLUMN: &str = "op";
 
-/// The call's node over its planned input.
+/// Builds the plan node of the call on top of its planned input.
 pub fn plan(call: &TableCall, input: LogicalPlan) -> std::result::Result<LogicalPlan, PlannerError> {
     let direction = if call.function == "TO_CHANGELOG" { Direction::To } else { Direction::From };
     let mut column = Ident::new(COLUMN);
@@ -45,7 +45,7 @@ pub fn plan(call: &TableCall, input: LogicalPlan) -> std::result::Result<Logical
             let at = at.map_err(|error| PlannerError::new(error.strip_backtrace(), call.span))?;
             let ty = DataType::from_arrow(input.schema().field(at).data_type());
             if ty != Some(DataType::String) {
-                let error = PlannerError::new(format!("column `{}` is no STRING", column.value), place(&column));
+                let error = PlannerError::new(format!("column `{}` is not a STRING", column.value), place(&column));
                 return Err(error.or_at(call.span).hint("accepted: a column with words such as 'INSERT'"));
             }
         }
@@ -64,7 +64,8 @@ const fn name(kind: RowKind) -> &'static str {
     }
 }
 
-/// `MAP['INSERT, UPDATE_AFTER', 'there']`, and with FROM the reverse. A key may list several values.
+/// Parses a mapping such as `MAP['INSERT, UPDATE_AFTER', 'there']`; for `FROM_CHANGELOG` keys and values are swapped. A
+/// key may list several comma-separated values.
 fn mapped(
     direction: Direction,
     pairs: &[(String, String)],
@@ -72,7 +73,7 @@ fn mapped(
 ) -> std::result::Result<Vec<(RowKind, String)>, PlannerError> {
     let kind = |text: &str| {
         let found = RowKind::ALL.into_iter().find(|kind| name(*kind) == text);
-        let error = || PlannerError::new(format!("'{text}' is no operation"), span);
+        let error = || PlannerError::new(format!("'{text}' is not an operation"), span);
         found.ok_or_else(|| error().hint("accepted: INSERT, UPDATE_BEFORE, UPDATE_AFTER, DELETE"))
     };
     let mut words: Vec<(RowKind, String)> = Vec::new();
@@ -87,7 +88,7 @@ fn mapped(
                 Direction::From => known.1 == word,
             };
             if words.iter().any(is_taken) {
-                return Err(PlannerError::new(format!("'{key}' stands twice among the operations"), span));
+                return Err(PlannerError::new(format!("'{key}' occurs twice among the operations"), span));
             }
             words.push((kind, word.to_owned()));
         }

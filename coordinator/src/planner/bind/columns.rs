@@ -1,4 +1,4 @@
-//! Columns that a table function names.
+//! Resolves the columns named in a table function's arguments.
 
 use crate::planner::logical::nodes::TimeAttribute;
 use crate::planner::logical::time::{Attribute, attribute};
@@ -8,7 +8,7 @@ use datafusion_common::{Column, Result};
 use datafusion_expr::LogicalPlan;
 use datafusion_sql::sqlparser::ast::Ident;
 
-/// The input's column of this name.
+/// Finds the input column with this name.
 pub fn find(input: &LogicalPlan, ident: &Ident) -> Result<Column, PlannerError> {
     let columns = input.schema().columns();
     match columns.iter().filter(|column| column.name == ident.value).collect::<Vec<_>>().as_slice() {
@@ -24,7 +24,7 @@ pub fn place(ident: &Ident) -> Span {
     span(ident.span)
 }
 
-/// The input's column of this name, which has to be one of time.
+/// Finds the input column with this name, which must be a time attribute.
 pub fn time_attribute(input: &LogicalPlan, ident: &Ident) -> Result<TimeAttribute, PlannerError> {
     let time = find(input, ident)?;
     let index = input.schema().index_of_column(&time);

@@ -1,5 +1,5 @@
-//! Answers DataFusion's SQL planner while it plans one statement: tables and views of the catalog, functions, types, and
-//! Flink's rules for operators and field access.
+//! The context for DataFusion's SQL planner while it plans one statement: the catalog's tables and views, functions,
+//! types, and Flink's rules for operators and field access.
 
 use super::relation::TableCalls;
 use crate::planner::contract::edition::{Edition, since};
@@ -146,8 +146,8 @@ impl TableSource for ViewSource {
 struct FlinkExpressions;
 
 impl ExprPlanner for FlinkExpressions {
-    /// Decimals are calculated with Flink's digits; strings next to numbers are numbers; what cannot be compared or
-    /// calculated is an error with the place of its column.
+    /// Decimals get Flink's precision and scale, and a string compared with a number is cast to a number. Incompatible
+    /// operands are an error at the column's position.
     fn plan_binary_op(&self, expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
         let RawBinaryExpr { op, left, right } = expr;
         let (op, adds_time) = match op {
@@ -180,7 +180,7 @@ impl ExprPlanner for FlinkExpressions {
                 (number, Arrow::Decimal128(..)) if number.is_integer() => {
                     return original(exact(left, number), right);
                 }
-                // DOUBLE is their common type: no decimal has the range of a double.
+                // The common type is DOUBLE, because no decimal covers the range of a double.
                 (Arrow::Decimal128(..), float) | (float, Arrow::Decimal128(..)) if float.is_floating() => {
                     return original(cast(left, &Arrow::Float64), cast(right, &Arrow::Float64));
                 }
@@ -194,7 +194,7 @@ impl ExprPlanner for FlinkExpressions {
             let number = |ty: &Arrow| matches!(ty, Arrow::Decimal128(..)) || ty.is_integer();
             let plus_or_minus = matches!(operator, Builtin::Plus | Builtin::Minus);
             match (&l, &r) {
-                // Both exact, at least one of them with a scale: the digits of the result are Flink's.
+                // Both operands are exact and at least one is a decimal: use Flink's precision and scale for the result.
                 (Arrow::Decimal128(..), other) | (other, Arrow::Decimal128(..)) if number(other) => {
                     return planned(written(left), written(right));
                 }
@@ -342,7 +342,7 @@ impl ExprPlanner for FlinkExpressions {
     }
 }
 
-/// The field of a row. The message has the form that [`Places`] finds the place of.
+/// Finds a field of a ROW. The error message has a form from which [`Places`] can derive the position.
 fn find_field<'a>(row: &str, fields: &'a Fields, name: &str) -> Result<&'a Field> {
     fields.iter().find(|field| field.name() == name).map(AsRef::as_ref).ok_or_else(|| {
         let error = PlannerError::new(format!("`{row}` has no field `{name}`"), Span::UNKNOWN);
@@ -358,7 +358,7 @@ fn array(items: Vec<Expr>) -> Expr {
     core(Builtin::MakeArray, items)
 }
 
-/// The core function that calculates as Flink does where DataFusion's operator has another result type.
+/// The built-in function with Flink's semantics for an operator whose result type differs in DataFusion.
 fn core_operator(op: &BinaryOperator) -> Option<Builtin> {
     Some(match op {
         BinaryOperator::Plus => Builtin::Plus,
@@ -370,7 +370,7 @@ fn core_operator(op: &BinaryOperator) -> Option<Builtin> {
     })
 }
 
-/// A decimal literal with the digits it is written with: DataFusion leaves the zero before the point out.
+/// Gives a decimal literal the precision it was written with: DataFusion does not count the zero before the point.
 fn written(expr: Expr) -> Expr {
     match expr {
         Expr::Literal(ScalarValue::Decimal128(value, precision, scale), metadata)
@@ -382,7 +382,7 @@ fn written(expr: Expr) -> Expr {
     }
 }
 
-/// Whether an interval is of days or months. The units of its literal are gone: 24 hours are a day.
+/// Whether an interval consists of whole days or months. The literal's unit is no longer known, so 24 hours count as a day.
 fn whole_days(interval: &Expr) -> bool {
     const NANOS_PER_DAY: i64 = 86_400_000_000_000;
     match interval {
@@ -399,7 +399,7 @@ fn cast(expr: Expr, to: &Arrow) -> Expr {
     Expr::Cast(Cast::new(Box::new(expr), to.clone()))
 }
 
-/// A whole number as the DECIMAL of its type's digits (Flink's rule), so that results have no digit too many.
+/// Casts an integer to the DECIMAL with its type's precision (Flink's rule), so that results get no extra digits.
 fn exact(expr: Expr, ty: &Arrow) -> Expr {
     let digits = match ty {
         Arrow::Int8 | Arrow::UInt8 => 3,
@@ -411,7 +411,7 @@ fn exact(expr: Expr, ty: &Arrow) -> Expr {
     cast(expr, &Arrow::Decimal128(digits, 0))
 }
 
-/// Types of one kind can be compared.
+/// A family of types that can be compared with each other.
 #[derive(PartialEq)]
 enum Kind {
     Number,

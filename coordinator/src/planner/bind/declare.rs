@@ -1,4 +1,4 @@
-//! `CREATE TABLE`: columns with their types, computed ones resolved down to what the connector delivers, the watermark.
+//! Binds `CREATE TABLE`: column types, computed columns expanded to expressions over the connector's columns, and the watermark.
 
 use super::context::Context;
 use crate::planner::logical::catalog::{Catalog, Column, ColumnKind, Table, Watermark};
@@ -82,7 +82,8 @@ pub fn create_table(catalog: &Catalog, def: CreateTable, span: Span) -> Result<T
     })
 }
 
-/// Whether the connector has this metadata. What is wrong with the connector itself is said where it is opened.
+/// Checks that the connector provides this metadata key. Errors in the connector option itself are reported when the
+/// table is used.
 fn check_metadata(name: &Name, key: &str, field: &Field, connector: Option<&String>) -> Result<(), PlannerError> {
     let Some(connector) = connector else { return Ok(()) };
     let Some(known) = ef_connectors::metadata_keys(connector) else { return Ok(()) };
@@ -102,7 +103,7 @@ fn is_proctime(expr: &ast::Expr) -> bool {
     matches!(expr, ast::Expr::Function(function) if function.name.to_string().eq_ignore_ascii_case("PROCTIME"))
 }
 
-/// The columns that an expression of a table may name, and what the computed ones stand for.
+/// The columns that expressions in a table declaration may refer to, and the definitions of the computed ones.
 struct Scope<'a> {
     catalog: &'a Catalog,
     fields: Vec<Field>,
@@ -165,7 +166,7 @@ impl<'a> Scope<'a> {
         Ok(Watermark { column: name.text, expr, delay_ms })
     }
 
-    /// Names, types and constants.
+    /// Resolves the names, types and constants of an expression.
     fn resolve(&self, mut expr: ast::Expr, span: Span) -> Result<(Expr, Arc<DFSchema>), PlannerError> {
         rewrite::expression(&mut expr, self.catalog)?;
         let fail = |error: DataFusionError| from_datafusion(error, span);
@@ -195,7 +196,7 @@ fn cast_to(expr: Expr, found: &arrow_schema::DataType, ty: &DataType) -> Expr {
     if *found == to { expr } else { Expr::Cast(Cast::new(Box::new(expr), to)) }
 }
 
-/// The delay of `column` and `column - INTERVAL`.
+/// The watermark delay in ms, if the expression is `column` or `column - INTERVAL`.
 fn delay(expr: &Expr, column: &str) -> Option<i64> {
     let is_column = |expr: &Expr| matches!(expr, Expr::Column(found) if found.name == column);
     match expr {

@@ -11,14 +11,14 @@ use datafusion_expr::{Cast, Expr, LogicalPlan, LogicalPlanBuilder, TryCast, lit}
 use ef_proto::function::{Builtin, decimal};
 use ef_proto::schema::{DataType, Field};
 
-/// Whether all numbers of a type fit a decimal with these digits, rounded or not.
+/// Whether every value of `from` fits a decimal with this precision and scale, even after rounding.
 fn holds((precision, scale): (u8, i8), from: &DataType) -> bool {
     let whole = |precision: u8, scale: i8| i32::from(precision) - i32::from(scale);
     decimal::digits(from)
         .is_some_and(|(digits, behind)| whole(precision, scale) >= whole(digits, behind) + i32::from(scale < behind))
 }
 
-/// Fits a string to the length of its column, and removes the fraction of a TIMESTAMP(0), as in Flink.
+/// Truncates or pads a string to the length of its column, and removes the fraction of a TIMESTAMP(0), as in Flink.
 fn fitted(value: Expr, fit: Fit) -> Expr {
     let number = |n: u64| lit(i32::try_from(n).unwrap_or(i32::MAX));
     match fit {
@@ -32,11 +32,11 @@ fn fitted(value: Expr, fit: Fit) -> Expr {
     }
 }
 
-/// The query's columns in the order and types of the table's.
+/// Reorders and casts the query's columns to match the table's.
 pub fn fit(plan: LogicalPlan, table: &Table, name: &Name, columns: &[Name]) -> Result<LogicalPlan, PlannerError> {
     let sink = table.sink_schema();
     let found = plan.schema().fields().len();
-    // The table's column for each column of the query.
+    // The index of the target column for each column of the query.
     let targets: Vec<usize> = if columns.is_empty() {
         (0..sink.len()).collect()
     } else {
@@ -46,7 +46,7 @@ pub fn fit(plan: LogicalPlan, table: &Table, name: &Name, columns: &[Name]) -> R
                 return Err(column.unknown("column", sink.fields.iter().map(|field| field.name.as_str())));
             };
             if targets.contains(&target) {
-                return Err(PlannerError::new(format!("column `{}` twice", column.text), column.span));
+                return Err(PlannerError::new(format!("column `{}` is listed twice", column.text), column.span));
             }
             targets.push(target);
         }
@@ -94,7 +94,7 @@ pub fn fit(plan: LogicalPlan, table: &Table, name: &Name, columns: &[Name]) -> R
         let to = field.ty.to_arrow();
         let expr = match (&from, &field.ty) {
             _ if *source.data_type() == to => column,
-            // A number with too many digits for the table is NULL, as in Flink, and no reason to stop.
+            // A number with too many digits for the column becomes NULL, as in Flink, instead of failing the job.
             (from, DataType::Decimal { precision, scale }) if !holds((*precision, *scale), from) => {
                 Expr::TryCast(TryCast::new(Box::new(column), to))
             }

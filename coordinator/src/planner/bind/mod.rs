@@ -1,4 +1,4 @@
-//! Statements, one after the other, against the catalog: declarations grow it, queries become optimised plans.
+//! Binds statements in order against the catalog: declarations extend it, and queries become optimised logical plans.
 
 pub mod bound;
 pub mod changelog;
@@ -76,7 +76,7 @@ fn zone(statements: &[Statement]) -> Option<String> {
 struct Binder<'a> {
     models: &'a dyn ModelInspector,
     bound: Bound,
-    /// The written declarations of tables, for `LIKE`.
+    /// The original table declarations, for `CREATE TABLE … LIKE`.
     declared: BTreeMap<String, CreateTable>,
 }
 
@@ -116,7 +116,8 @@ impl Binder<'_> {
                 }
                 let (plan, places) = self.query(*query, span)?;
                 let plan = rename(plan, &columns, &name).map_err(|error| error.or_at(name.span))?;
-                // Analysed here so that its errors point here; planned again with each query that reads it.
+                // Analyse the view now, so that its errors point to this statement. It is planned again with each query
+                // that reads it.
                 analyze(plan.clone()).map_err(|error| places.error(error, span))?;
                 self.bound.catalog.views.insert(name.text, View { plan: Arc::new(plan) });
             }
@@ -211,7 +212,7 @@ impl Binder<'_> {
         Ok((plan, places))
     }
 
-    /// The columns that a table takes from its query.
+    /// Derives the columns of a `CREATE TABLE … AS SELECT` from its query.
     fn columns(&self, query: &ast::Query, table: &CreateTable, span: Span) -> Result<Vec<ColumnDef>, PlannerError> {
         if let Some(column) = table.columns.first() {
             let error = PlannerError::new("columns in a CREATE TABLE … AS SELECT", column.name.span);
@@ -250,7 +251,7 @@ impl Binder<'_> {
     }
 }
 
-/// Flink's names of the columns of VALUES.
+/// Names the columns of VALUES as Flink does: `EXPR$0`, `EXPR$1`, and so on.
 fn named_values(plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
     if !matches!(plan, LogicalPlan::Values(_)) {
         return Ok(plan);
@@ -269,7 +270,7 @@ fn check_order(plan: &LogicalPlan, places: &Places) -> Result<(), PlannerError> 
     }
 }
 
-/// Flink's names where two columns have one: `id` and `id0`.
+/// Renames duplicate columns as Flink does: `id` and `id0`.
 fn unique_names(plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
     let fields: Vec<_> = plan.schema().iter().map(|(table, field)| (table.cloned(), field.name().clone())).collect();
     let mut taken: BTreeSet<String> = BTreeSet::new();
@@ -295,7 +296,7 @@ fn describe(table: &mut Table, files: &dyn ModelInspector) -> Result<(), Planner
     let keys: Vec<String> = table.options.keys().filter(|key| key.ends_with(FILE)).cloned().collect();
     for key in keys {
         let prefix = key.strip_suffix(FILE).unwrap_or_default();
-        // Without this option the format reports a better error.
+        // If this option is missing, the format reports a better error later.
         let Some(message) = table.options.get(&format!("{prefix}protobuf.message-class-name")) else { continue };
         let path = &table.options[&key];
         let descriptor = files.descriptor(path, message).map_err(|error| {
@@ -369,7 +370,7 @@ fn drop_object(catalog: &mut Catalog, what: Dropped, name: &Name, if_exists: boo
     Err(name.unknown(word, known.iter().map(String::as_str)))
 }
 
-/// The columns of a view under its own names.
+/// Renames the query's columns to the view's column list.
 fn rename(plan: LogicalPlan, columns: &[Name], view: &Name) -> Result<LogicalPlan, PlannerError> {
     if columns.is_empty() {
         return Ok(plan);

@@ -1,4 +1,5 @@
-//! `EXCEPT ALL` and `INTERSECT ALL` as a plan: how often both sides have a row is counted, and the row comes as often as is left.
+//! Plans `EXCEPT ALL` and `INTERSECT ALL`: counts each row on both sides, and emits it as many times as the difference
+//! or the minimum of the counts.
 
 use crate::planner::functions::{LIBRARY, core};
 use crate::planner::logical::unnest;

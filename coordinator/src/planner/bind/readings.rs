@@ -12,7 +12,7 @@ use ef_proto::plan::{OperatorKind, Resample, SILENT_STEPS_MAX, SetEventTime};
 use ef_proto::schema::{DataType, Field};
 use std::sync::Arc;
 
-/// Its arguments are the time, the keys, and the linear columns.
+/// The `RESAMPLE` operator. Its arguments are the time column, the keys, and the linearly interpolated columns.
 #[derive(Debug)]
 struct Resampling {
     resample: Resample,
@@ -62,7 +62,7 @@ impl TableOperator for SetEventTime {
     }
 }
 
-/// `zone`: the session's.
+/// Plans a call of `RESAMPLE`. `zone` is the session's time zone.
 pub fn resample(call: &TableCall, input: LogicalPlan, zone: Option<String>) -> Result<LogicalPlan, PlannerError> {
     let ident = time_column(call)?;
     let TimeAttribute::Event(time) = time_attribute(&input, ident)? else {
@@ -136,7 +136,7 @@ fn time_column(call: &TableCall) -> Result<&Ident, PlannerError> {
     Ok(ident)
 }
 
-/// The milliseconds of an INTERVAL, if it is given.
+/// The value of an INTERVAL parameter in milliseconds, if it is given.
 fn length(call: &TableCall, parameter: &str, least_ms: i64) -> Result<Option<i64>, PlannerError> {
     let Some(arg) = call.args.iter().find(|arg| arg.parameter == parameter) else { return Ok(None) };
     match arg.value {

@@ -1,4 +1,4 @@
-//! `MATCH_RECOGNIZE` over its planned input.
+//! Plans `MATCH_RECOGNIZE` on top of its planned input.
 
 use super::columns::{find, place, time_attribute};
 use crate::planner::logical::pattern::{MatchNode, Pattern, ReadItem, Tie, Variable};
@@ -31,7 +31,7 @@ pub fn plan(
         Ok(Tie { column: find(&input, column)?, descending: *descending, nulls_first: *nulls_first })
     };
     let ties = recognize.ties.iter().map(tie).collect::<std::result::Result<_, PlannerError>>()?;
-    // The columns that are read, and computed ones.
+    // The input columns; computed expressions that the pattern reads are appended below.
     let columns = input.schema().columns().into_iter().map(Expr::Column);
     let mut exprs: Vec<Expr> = columns.collect();
     let schema = input.schema().clone();

@@ -1,4 +1,4 @@
-//! Table functions in FROM: they become extension nodes over their planned input.
+//! Plans table functions in FROM as extension nodes on top of their planned input.
 
 use super::window::window;
 use super::{changelog, model, multiset, readings, recognize};
@@ -21,7 +21,7 @@ use ef_connectors::connector::Use;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The table calls of one query, as its rewrite found them.
+/// The table function calls of one query, collected while it was rewritten.
 #[derive(Debug)]
 pub struct TableCalls {
     pub calls: Vec<TableCall>,
@@ -106,13 +106,13 @@ fn can_be_looked_up(connector: &str) -> bool {
 }
 
 impl TableCalls {
-    /// Whether FOR SYSTEM_TIME AS OF queries an external server, and not a version.
+    /// Whether FOR SYSTEM_TIME AS OF on this table is a lookup join against an external server, rather than a temporal join.
     fn is_looked_up(&self, name: &ObjectName) -> bool {
         let [ObjectNamePart::Identifier(ident)] = name.0.as_slice() else { return true };
         self.tables.get(&ident.value).is_some_and(|table| can_be_looked_up(table.connector()))
     }
 
-    /// The right side of a join with FOR SYSTEM_TIME AS OF.
+    /// Plans the right side of a lookup join.
     fn lookup(&self, name: &ObjectName) -> Result<LogicalPlan> {
         let at = span(name.span());
         let text = match name.0.as_slice() {
@@ -120,7 +120,7 @@ impl TableCalls {
             _ => name.to_string(),
         };
         let Some(table) = self.tables.get(&text) else {
-            let error = PlannerError::new(format!("`{text}` is no table that can be looked up"), at);
+            let error = PlannerError::new(format!("`{text}` is not a table that can be looked up"), at);
             return Err(error.hint(near(&text, self.tables.keys().map(String::as_str))).into());
         };
         let connector = table.connector();

@@ -1,4 +1,4 @@
-//! Calls of the window functions.
+//! Plans calls of the windowing table functions.
 
 use super::columns::{find, time_attribute};
 use crate::planner::logical::nodes::WindowTvf;
@@ -11,7 +11,7 @@ use datafusion_expr::{Extension, LogicalPlan};
 use ef_proto::plan::Window;
 use std::sync::Arc;
 
-/// Plans a call of a window function. `make`: makes the window from its lengths. `zone`: the session's.
+/// Plans a call of a window function. `make` builds the window from its intervals, and `zone` is the session's time zone.
 pub fn window(
     call: &TableCall,
     parameters: &[Parameter],

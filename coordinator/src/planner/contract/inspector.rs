@@ -27,12 +27,12 @@ pub trait ModelInspector: Sync {
     }
 }
 
-/// The key of a message's descriptor in a submission, where it lies beside the models.
+/// The key under which a submission stores a protobuf message's descriptor in its map of models.
 pub fn descriptor_key(path: &str, message: &str) -> String {
     format!("descriptor of {message} in {path}")
 }
 
-/// The key of a module of functions in a submission, where it lies beside the models.
+/// The key under which a submission stores a WebAssembly module in its map of models.
 pub fn module_key(path: &str) -> String {
     format!("module {path}")
 }

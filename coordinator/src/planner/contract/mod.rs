@@ -1,4 +1,4 @@
-//! The arguments and the result of planning. A program without the planner has them too.
+//! The arguments and the result of planning. Also compiled into standalone binaries, which have no planner.
 
 pub mod edition;
 pub mod inspector;

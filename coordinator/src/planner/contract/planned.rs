@@ -1,4 +1,4 @@
-//! The result of planning, and its form in a program's file and on the way to a device.
+//! The result of planning, and its encoding in standalone binaries and in messages to devices.
 
 use crate::planner::replace::bridges::Bridges;
 use crate::planner::replace::meaning::{self, Meanings};
@@ -7,20 +7,20 @@ use ef_proto::place::Tier;
 use ef_proto::plan::{Heir, Plan};
 use ef_proto::wire::generated::control;
 
-/// The part of a job that one place runs.
+/// The result of planning: the part of a job that one tier and site runs.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Planned {
-    /// Has no operators if other places run the whole job.
+    /// The plan of this part. It has no operators if the whole job runs elsewhere.
     pub plan: Plan,
     /// A notice for each part of the file that is ignored.
     pub notices: Vec<String>,
-    /// The tiers that run parts of the job, from below. Empty: it is not divided.
+    /// The tiers that run parts of the job, lowest first. Empty if the job is not divided.
     pub tiers: Vec<Tier>,
-    /// Between the parts.
+    /// The bridges between the parts.
     pub bridges: Bridges,
-    /// An earlier edition may give other operators.
+    /// Whether an earlier edition may produce different operators.
     pub is_corrected: bool,
-    /// The meaning of each operator's state, at all places.
+    /// The meaning of each operator's state, for all parts of the job.
     pub meanings: Meanings,
 }
 
@@ -39,8 +39,8 @@ impl Planned {
 
     pub fn from_wire(planned: control::Planned) -> Result<Planned, Error> {
         let control::Planned { plan, notices, tiers, bridges, is_corrected, meanings } = planned;
-        let unknown = |what: &dyn std::fmt::Display| Error::invalid(format!("the plan does not read back: {what}"));
-        let tier = |name: &String| Tier::parse(name).ok_or_else(|| unknown(&format_args!("`{name}` is no tier")));
+        let unknown = |what: &dyn std::fmt::Display| Error::invalid(format!("the plan cannot be decoded: {what}"));
+        let tier = |name: &String| Tier::parse(name).ok_or_else(|| unknown(&format_args!("`{name}` is not a tier")));
         Ok(Planned {
             plan: Plan::decode(&plan)?,
             notices,
@@ -52,8 +52,8 @@ impl Planned {
     }
 }
 
-/// The operators of this place that continue with state of the old text. Operators that both texts have are not listed:
-/// they keep all their state.
+/// The operators of this part that inherit state from the old revision. Operators that exist in both revisions are not
+/// listed: they keep all their state.
 pub fn heirs(old: &Planned, new: &Planned) -> Vec<Heir> {
     meaning::heirs((&old.plan, &old.meanings), (&new.plan, &new.meanings))
 }

@@ -1,4 +1,4 @@
-//! The argument types of core functions.
+//! The argument types of built-in functions.
 
 use arrow_schema::DataType as Arrow;
 use datafusion_common::DataFusionError;
@@ -8,14 +8,14 @@ use ef_proto::function::marks::VOLATILE;
 use ef_proto::function::{Builtin, decimal, kinds};
 use ef_proto::schema::DataType;
 
-/// A core function as DataFusion's planner sees it.
+/// A built-in function as a DataFusion scalar UDF.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct Core {
     pub builtin: Builtin,
     pub signature: Signature,
 }
 
-/// The type that holds the values of all of these; of arrays and maps it is made of the types that they hold.
+/// The common supertype of the arguments. For arrays and maps it is built from the supertypes of their elements.
 fn common(kind: u32, args: &[DataType]) -> Option<DataType> {
     let union = |types: Vec<Arrow>| DataType::from_arrow(&type_union_resolution(&types)?).map(Box::new);
     let (mut first, mut second) = (Vec::new(), Vec::new());
@@ -46,7 +46,7 @@ impl Core {
     }
 
     pub fn refuse(&self, accepted: &str, args: &[DataType]) -> DataFusionError {
-        // The first argument of these is the metric's name, which the user has not written as one.
+        // The first argument of these functions is the metric's name, which the user did not write, so omit it from the error.
         let is_metric = matches!(self.builtin, Builtin::MlLoss | Builtin::MlCell);
         let found: Vec<String> = args.iter().skip(is_metric.into()).map(DataType::to_string).collect();
         let name = if is_metric { "a metric of a model".into() } else { self.builtin.shown() };

@@ -1,4 +1,4 @@
-//! The one aggregate that stands for all figures from readings in a logical plan.
+//! The single DataFusion aggregate that represents all time-series aggregates in a logical plan.
 
 use arrow_schema::DataType as Arrow;
 use datafusion_common::{DataFusionError, Result};
@@ -7,8 +7,8 @@ use datafusion_expr::function::AccumulatorArgs;
 use datafusion_expr::{Accumulator, AggregateUDFImpl, Expr, Signature, Volatility};
 use ef_proto::plan::Figure;
 
-/// Its name. Its arguments are the value, the time, and a [`Figure`] as a JSON text. It gives a DOUBLE,
-/// whose unit of time is the millisecond.
+/// The aggregate's name. Its arguments are the value, the time, and a [`Figure`] as a JSON string. It returns a DOUBLE,
+/// with milliseconds as the unit of time.
 pub const FIGURE: &str = "ef_figure";
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -38,7 +38,7 @@ impl AggregateUDFImpl for Aggregate {
     }
 }
 
-/// The figure that an aggregate's call stands for, and the call's arguments.
+/// The time-series aggregate that a call represents, and the call's arguments.
 pub fn figure_of(call: &Expr) -> Option<(Figure, &AggregateFunctionParams)> {
     match call {
         Expr::Alias(alias) => figure_of(&alias.expr),

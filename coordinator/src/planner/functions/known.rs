@@ -1,5 +1,5 @@
-//! Results that follow from a call without running it: the type for TYPEOF, which arguments of a JSON function are JSON
-//! texts, and the fields that OBJECT_OF and OBJECT_UPDATE make.
+//! Properties of a call that are known at plan time: the result of TYPEOF, which arguments of a JSON function are
+//! already JSON, and the fields that OBJECT_OF and OBJECT_UPDATE produce.
 
 use super::builtin::Core;
 use crate::planner::text::types::closed;
@@ -12,16 +12,16 @@ use ef_proto::plan::AggregateFunction;
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
-/// Marks columns whose values are JSON texts. JSON functions embed these values unchanged.
+/// Marks columns whose values are JSON strings. JSON functions embed these values unchanged.
 const JSON_TEXT: &str = "json text";
-/// Marks columns that have another type in Flink, and names it: VARIANT is a STRING here, and BITMAP is BYTES.
+/// Metadata key for a column's Flink type, where that differs: VARIANT is stored as STRING, and BITMAP as BYTES.
 const FLINK_TYPE: &str = "flink type";
 
 fn mark(field: Field, marks: &[(&str, &str)]) -> Field {
     field.with_metadata(marks.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect())
 }
 
-/// The result field of a function, with the marks of its row in the table of functions.
+/// Adds metadata to a function's result field, according to the function's flags in the function table.
 pub fn marked(result: Field, has: impl Fn(u32) -> bool) -> Field {
     let marks = [
         (marks::JSON_TEXT, (JSON_TEXT, "")),
@@ -81,7 +81,7 @@ pub fn result(core: &Core, args: &ReturnFieldArgs) -> Result<Option<FieldRef>> {
     Ok(Some(Arc::new(field)))
 }
 
-/// The result of an aggregate. One of its values keeps its type.
+/// The result field of an aggregate. FIRST_VALUE and LAST_VALUE keep the Flink type of their argument.
 pub fn aggregated(function: AggregateFunction, result: Field, args: &[FieldRef]) -> Field {
     match (function, args) {
         (AggregateFunction::FirstValue | AggregateFunction::LastValue, [value])
@@ -108,7 +108,7 @@ pub fn simplified(core: &Core, mut args: Vec<Expr>, context: &SimplifyContext) -
             let text = format!("{ty}{not_null}");
             Ok(ExprSimplifyResult::Simplified(lit(text)))
         }
-        // A JSON text is JSON already.
+        // The value is already JSON, so it is not quoted again.
         (Builtin::JsonString, [value]) if is_json(value)? => Ok(ExprSimplifyResult::Simplified(args.remove(0))),
         (Builtin::JsonObject | Builtin::JsonArray, [Expr::Literal(ScalarValue::Utf8(Some(mode)), _), values @ ..])
             if !mode.contains(' ') =>

@@ -1,6 +1,6 @@
-//! The part of an executable that the kernel loads. Symbols, debugging information and the job of a program lie behind it.
+//! Extracts the part of an ELF executable that the kernel loads. Symbols, debug information and an appended job follow that part.
 
-/// Positions of fields in the header of the file and in that of a segment.
+/// Offsets of fields in the ELF header and in a segment header.
 struct Layout {
     word: usize,
     segments: usize,
@@ -13,7 +13,7 @@ struct Layout {
 const ELF32: Layout = Layout { word: 4, segments: 28, sections: 32, segment_size: 42, offset: 4, length: 16 };
 const ELF64: Layout = Layout { word: 8, segments: 32, sections: 40, segment_size: 54, offset: 8, length: 32 };
 
-/// None: the file is no whole little-endian ELF file.
+/// Truncates the file after its last segment. Returns None if it is not a complete little-endian ELF file.
 pub fn loaded(mut file: Vec<u8>) -> Option<Vec<u8>> {
     let layout = match file.get(..6)? {
         b"\x7fELF\x01\x01" => ELF32,
@@ -34,7 +34,7 @@ pub fn loaded(mut file: Vec<u8>) -> Option<Vec<u8>> {
         return None;
     }
     file.truncate(end);
-    // The table of sections is gone: its position, its length and the index of its names say so.
+    // The section table was cut off, so zero its offset, its length and the index of the section names.
     file.get_mut(layout.sections..layout.sections + layout.word)?.fill(0);
     file.get_mut(layout.segment_size + 6..layout.segment_size + 10)?.fill(0);
     Some(file)
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_lies_behind_the_segments_is_cut_off_and_a_part_of_a_file_is_refused() {
+    fn truncates_after_last_segment_and_rejects_incomplete_file() {
         let file = std::fs::read("/bin/sh").expect("a shell");
         let once = loaded(file.clone()).expect("an executable");
         assert!(once.len() < file.len());

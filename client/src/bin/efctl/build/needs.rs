@@ -11,10 +11,10 @@ use ef_worker::model::needs_tract;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Each feature, and one thing in the job that needs it.
+/// Maps each required feature to one part of the job that needs it.
 pub type Needs = BTreeMap<String, String>;
 
-/// The operators that a program may have to run: all, or those that can be in its tier.
+/// The operators that the binary may have to run: all of them, or those that can be placed in `tier`.
 pub fn operators(plan: &Plan, tier: Option<Tier>) -> Result<Vec<&Operator>, String> {
     let Some(tier) = tier else { return Ok(plan.operators.iter().collect()) };
     if !plan.operators.iter().any(|op| op.constraint.tier == Some(tier)) {
@@ -33,7 +33,7 @@ pub fn models<'a>(operators: &[&'a Operator]) -> Vec<&'a Model> {
         .collect()
 }
 
-/// `models`: the files by their digests.
+/// The features that `operators` need. `models` maps digests to model files.
 pub fn of(plan: &Plan, operators: &[&Operator], models: &BTreeMap<String, Vec<u8>>) -> Needs {
     let mut needs = Needs::new();
     let mut need = |feature: &str, reason: &str| {
@@ -112,8 +112,8 @@ fn of_format(format: &Option<Format>) -> Option<&'static str> {
     }
 }
 
-/// Calls of functions, and names of time zones, wherever an operator has them. A text that only looks like a zone costs a larger
-/// runtime.
+/// Collects the features needed by function calls and time zone names anywhere in an operator. A string that only looks
+/// like a time zone merely selects a larger runtime.
 fn of_expressions(value: &Value, features: &mut Vec<&'static str>) {
     if let Some(function) = value["Call"]["function"].as_str() {
         features.extend(feature_of(function));

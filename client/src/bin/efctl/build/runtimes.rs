@@ -1,11 +1,11 @@
-//! Finds the runtime for a program: the smallest one for its processor that has all that the job needs.
+//! Chooses the runtime for a standalone binary: the smallest one for the CPU architecture that has all features the job needs.
 
 use super::elf;
 use super::needs::Needs;
 use ef_client::program::runtime::Runtime;
 use std::path::{Path, PathBuf};
 
-/// The file that cargo makes with all other programs. The names of the small ones begin with it.
+/// Name of the runtime that cargo builds with the workspace, and prefix of the names of the small runtimes.
 pub const NAME: &str = "ef-runtime";
 
 struct Found {
@@ -18,15 +18,15 @@ impl Found {
     fn read(path: PathBuf) -> Result<Found, String> {
         let shown = path.display();
         if path.metadata().is_ok_and(|file| !file.is_file()) {
-            return Err(format!("--runtime {shown}: it is no regular file"));
+            return Err(format!("--runtime {shown}: it is not a regular file"));
         }
         let file = std::fs::read(&path).map_err(|error| format!("cannot read the runtime {shown}: {error}"))?;
         let found = elf::loaded(file).and_then(|bytes| Some((Runtime::of(&bytes)?, bytes)));
-        let (runtime, bytes) = found.ok_or_else(|| format!("{shown} is no whole runtime of EdgeFlow"))?;
+        let (runtime, bytes) = found.ok_or_else(|| format!("{shown} is not a complete EdgeFlow runtime"))?;
         let (has, own) = (&runtime.version, Runtime::own().version);
         match *has == own {
             true => Ok(Found { path, runtime, bytes }),
-            false => Err(format!("the runtime {shown} is of EdgeFlow {has}, and this efctl of {own}")),
+            false => Err(format!("the runtime {shown} is from EdgeFlow {has}, but this efctl is from {own}")),
         }
     }
 }
@@ -50,7 +50,8 @@ pub fn choose(named: Option<&Path>, processor: &str, needs: &Needs) -> Result<(P
     {
         let (path, has) = (one.path.display(), &one.runtime.processor);
         return Err(format!(
-            "the runtime {path} is for {has}, and the program is for {processor}; --for says which one is wanted"
+            "the runtime {path} is for {has}, but the binary is for {processor}; choose the architecture \
+             with --for"
         ));
     }
     match found.into_iter().min_by_key(|found| (lacking(&found.runtime, needs).len(), found.bytes.len())) {
@@ -67,12 +68,12 @@ pub fn choose(named: Option<&Path>, processor: &str, needs: &Needs) -> Result<(P
     }
 }
 
-/// The small runtimes beside `efctl`, as a build leaves them, and in `lib/edgeflow`, as the packages do.
-/// Without any, the runtime that cargo builds with the workspace.
+/// Finds the small runtimes next to `efctl` (after a build) and in `lib/edgeflow` (from a package). If there are none,
+/// falls back to the runtime that cargo builds with the workspace.
 fn installed(efctl: &Path, processor: &str) -> Vec<Found> {
     let beside = efctl.parent().unwrap_or(Path::new("."));
     let packaged = beside.parent().unwrap_or(beside).join("lib/edgeflow");
-    // Files of other versions have such names too.
+    // Skip unusable files: runtimes of other versions have the same names.
     let read = |path| Found::read(path).ok().filter(|found| found.runtime.processor == processor);
     let files = [beside, &packaged].into_iter().flat_map(std::fs::read_dir).flatten().flatten();
     let small = files.filter(|file| file.file_name().to_string_lossy().starts_with(&format!("{NAME}-")));
@@ -87,7 +88,7 @@ fn remedy(processor: &str, needs: &Needs) -> String {
     let with = if features.is_empty() { String::new() } else { format!(" WITH={features}") };
     let make = format!("`make runtime{target}{with}` builds one that has what this job needs");
     match own.processor == processor && lacking(&own, needs).is_empty() {
-        true => format!("--runtime full takes all of efctl, for a much larger program; {make}"),
+        true => format!("--runtime full uses all of efctl, which gives a much larger binary; {make}"),
         false => make,
     }
 }

@@ -1,7 +1,7 @@
-//! Decides which variables of a job stay free until the program starts, and plans the job with placeholders for them.
+//! Decides which variables of a job stay free (unbound) until the binary starts, and plans the job with placeholders for them.
 //!
-//! A variable is free if it stands only in options of tables, and the plan does not depend on it. Any other one is fixed with the
-//! value of `efctl build -D`.
+//! A variable is free if it occurs only in table options and the plan does not depend on it. Every other variable is
+//! fixed to its value from `efctl build -D`.
 
 use ef_client::embedded::{Files, plan_editions};
 use ef_client::program::file::Variable;
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 pub struct Plans {
     pub editions: Vec<Planned>,
     pub files: Files,
-    /// The newest edition's plan as a start without `-D` has it.
+    /// The newest edition's plan with default values, as when the binary starts without `-D`.
     pub with_defaults: Plan,
     pub free: Vec<Variable>,
     pub fixed: Values,
@@ -55,7 +55,7 @@ pub fn plan(sql: &str, name: &str, given: &Values, parallelism: Option<u32>) -> 
     Ok(plans)
 }
 
-/// Operators whose options are not complete yet hold samples, and are compared by these options.
+/// Compares two plans. Operators with unresolved options contain sample values, so their unresolved options are compared instead.
 fn is_same(one: &Plan, other: &Plan) -> bool {
     let is_open = |operator: &Operator| one.given.iter().any(|given| given.operator == operator.id);
     let alike = |(a, b): (&Operator, &Operator)| a == b || is_open(a) && (a.id, &a.constraint) == (b.id, &b.constraint);

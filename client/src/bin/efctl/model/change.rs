@@ -1,4 +1,4 @@
-//! `efctl model promote|rollout|rollback`, and waiting for what follows from them.
+//! `efctl model promote|rollout|rollback`, and waiting for these changes to take effect.
 
 use crate::describe::{Output, shown};
 use crate::exit::Exit;
@@ -14,10 +14,10 @@ use std::ops::ControlFlow::{Break, Continue};
 #[derive(clap::Args)]
 pub struct Common {
     model: String,
-    /// Why, for the history
+    /// Reason to record in the model's history
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Say what would change, and change nothing
+    /// Show what would change without changing it
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
     #[command(flatten)]
@@ -30,9 +30,9 @@ pub struct Common {
 pub struct Promote {
     #[command(flatten)]
     common: Common,
-    /// A number or an alias
+    /// Version number or alias
     version: String,
-    /// Move this alias
+    /// The alias to point at the version
     #[arg(long, default_value = CHAMPION)]
     alias: String,
 }
@@ -41,27 +41,27 @@ pub struct Promote {
 pub struct Rollout {
     #[command(flatten)]
     common: Common,
-    /// A number or an alias
+    /// Version number or alias
     version: String,
-    /// canary (default) ends by itself; ab and shadow last until you promote or roll back
+    /// canary (default) ends automatically; ab and shadow last until you promote or roll back
     #[arg(long, value_parser = ["canary", "ab", "shadow"])]
     mode: Option<String>,
-    /// Shares of the keys (default: shadow,10%,50%,100%)
+    /// Share of the keys that the candidate gets in each step (default: shadow,10%,50%,100%)
     #[arg(long, value_name = "SHARES")]
     steps: Option<String>,
-    /// Waves of sites, each a selector or a share, as in 'plant=a;50%'
+    /// Waves of sites, each a selector or a percentage, such as 'plant=a;50%'
     #[arg(long, value_name = "WAVES")]
     sites: Option<String>,
-    /// The least time of a step (default: 30min)
+    /// Minimum duration of a step (default: 30min)
     #[arg(long, value_name = "TIME")]
     every: Option<String>,
-    /// Rows of the candidate that each guard needs in each step (default: 1000)
+    /// Minimum number of rows scored by the candidate, per guard and step (default: 1000)
     #[arg(long, value_name = "N")]
     min_rows: Option<String>,
-    /// The guards that decide (default: errors, and those of tables on 'model-guard')
+    /// The guards that decide on the rollout (default: errors, and the guards of 'model-guard' tables)
     #[arg(long, value_name = "NAMES")]
     guard: Option<String>,
-    /// The rise of a guard's rate that matters (default: 2%)
+    /// The increase in a guard's rate that counts as harmful (default: 2%)
     #[arg(long, value_name = "SHARE")]
     harm: Option<String>,
 }
@@ -120,7 +120,7 @@ async fn change(
     Ok(changed)
 }
 
-/// With `--wait`: the model when `is_done`.
+/// With `--wait`, polls the model until `is_done` and returns it. Otherwise returns None.
 async fn until(
     args: &Common,
     registry: &Models,
@@ -133,12 +133,12 @@ async fn until(
         let model = client.describe_model(ModelRequest { model: args.model.clone() }).await?;
         Ok(if is_done(&model) { Break(model) } else { Continue(model) })
     };
-    let interrupted = format!("the change goes on; `efctl model describe {}` shows it", args.model);
+    let interrupted = format!("the change continues; `efctl model describe {}` shows it", args.model);
     let waited = session.unless_interrupted(interrupted, client.until(args.wait.limit(), look)).await?;
     wait::reached(waited, args.wait, goes_on).map(Some)
 }
 
-/// With `--wait`: until every job that follows the alias has its version, has refused it, or is at a site that is away.
+/// With `--wait`, waits until every job that follows the alias uses the new version, has refused it, or is at an offline site.
 async fn switched(args: &Common, alias: &str, registry: &Models, session: &mut Session) -> Result<(), Exit> {
     let reference = format!("{}@{alias}", args.model);
     let open = |model: &ModelDescription| -> Vec<ModelUse> {
@@ -149,7 +149,7 @@ async fn switched(args: &Common, alias: &str, registry: &Models, session: &mut S
     };
     let refuses = |model: &ModelDescription, used: &ModelUse| {
         let wanted = models::state(model).aliases.get(alias).copied().unwrap_or(0);
-        // The use may still tell of an earlier version.
+        // The refusal may still refer to an earlier version.
         used.state == "REFUSED" && used.reason.contains(&format!("version {wanted} of"))
     };
     let is_done =
@@ -165,7 +165,7 @@ async fn switched(args: &Common, alias: &str, registry: &Models, session: &mut S
         let ModelUse { version, generation, since_epoch, .. } = used;
         match open.contains(used) {
             true if used.state == "AWAY" => {
-                session.tell(format_args!("{} follows when it is back", models::user(used)))
+                session.tell(format_args!("{} switches when it is back online", models::user(used)))
             }
             true => {}
             false => session.tell(format_args!(

@@ -19,19 +19,19 @@ pub struct Register {
     model: String,
     /// The ONNX file
     file: PathBuf,
-    /// A CSV file with rows like those that the model was made from: ML_DRIFT compares with them
+    /// A CSV file with a sample of the training data, which ML_DRIFT uses as its baseline
     #[arg(long, value_name = "FILE", requires = "columns")]
     profile: Option<PathBuf>,
-    /// The columns of that file that are the model's inputs, in their order
+    /// The columns of that file that are the model's inputs, in input order
     #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "profile")]
     columns: Vec<String>,
-    /// Refuse the file unless its scores of those rows are those of this version
+    /// Reject the model unless it gives the same scores for the --profile rows as this version
     #[arg(long, value_name = "VERSION", requires = "profile")]
     like: Option<String>,
     /// The largest difference that --like accepts
     #[arg(long, value_name = "NUMBER", default_value_t = 0.02, requires = "like")]
     tolerance: f64,
-    /// Check the file, and store nothing
+    /// Check the file without registering it
     #[arg(long)]
     dry_run: bool,
     #[arg(short, long, value_enum, default_value = "text")]
@@ -41,11 +41,11 @@ pub struct Register {
 #[derive(clap::Args)]
 pub struct Test {
     model: String,
-    /// A number or an alias
+    /// Version number or alias
     version: String,
     /// A CSV file with a header
     rows: PathBuf,
-    /// The columns that are the model's inputs, in their order (default: those of the version's profile)
+    /// The columns that are the model's inputs, in input order (default: the columns of the version's profile)
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     columns: Vec<String>,
 }
@@ -53,13 +53,13 @@ pub struct Test {
 fn read(path: &Path) -> Result<Vec<u8>, Exit> {
     let (mut bytes, failed) = (Vec::new(), |error| Exit::Usage(format!("cannot read {}: {error}", path.display())));
     let file = std::fs::File::open(path).map_err(failed)?;
-    // A pipe has no length.
+    // A pipe reports no length, so the read below is limited too.
     let length = file.metadata().map_err(failed)?.len();
     if length > FILE_BYTES_MAX
         || file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)? as u64 > FILE_BYTES_MAX
     {
         return Err(Exit::Usage(format!(
-            "{} is larger than {} MB, the most for a model",
+            "{} is larger than {} MB, the limit for a model",
             path.display(),
             FILE_BYTES_MAX >> 20
         )));
@@ -99,7 +99,7 @@ pub async fn register(args: Register, registry: &Models, session: &mut Session) 
     session.print(&shown(&stored, output, line))
 }
 
-/// The largest difference between the scores of two versions. Labels are left out: they flip at any small difference.
+/// The largest difference between the scores of two versions. Labels are ignored, because a tiny difference can flip them.
 fn difference(new: &Runner, old: &Runner, rows: &Columns) -> Result<f64, Exit> {
     let scores = |runner: &Runner, row: &[f64]| -> Result<Vec<f64>, Error> {
         let outputs = runner.outputs_of(row)?.into_iter().flat_map(|(_, values)| values);

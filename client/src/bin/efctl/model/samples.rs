@@ -1,4 +1,4 @@
-//! Reads numeric columns of a CSV file. A job does it, so the file may be saved in any way that a table accepts.
+//! Reads numeric columns of a CSV file by running a job, so that every CSV dialect that a table accepts is supported.
 
 use crate::exit::Exit;
 use ef_client::embedded::{self, Resume, RunOptions};
@@ -6,7 +6,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// All rows are held in memory.
+/// Limits the file size, because all rows are held in memory.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// The rows, with None for an empty field.
@@ -38,7 +38,7 @@ pub fn read(path: &Path, names: &[String]) -> Result<Columns, Exit> {
     let plan = embedded::plan(&sql, &BTreeMap::new(), "samples", Some(1)).map_err(wrong)?;
     let (state_dir, memory_bytes, secrets_dir) = Default::default();
     let options = RunOptions { plan, state_dir, resume: Resume::Fresh, memory_bytes, secrets_dir, commit_early: false };
-    // The job has a runtime of its own.
+    // Use a separate thread, because the job starts its own async runtime.
     let ended = std::thread::spawn(|| embedded::run(options, &mut |_| {})).join();
     let summary = ended.unwrap_or_else(|_| Err("the job that reads it has failed".into())).map_err(wrong)?.summary;
     match summary.error {

@@ -56,24 +56,24 @@ async fn login_keeps_a_context_that_later_commands_use_and_follows_the_root() {
     );
     assert_eq!(out.text(), expected);
 
-    // The commands to come need no arguments, and the token names the newest root.
+    // Later commands need no arguments, and the token names the newest root.
     let around = || Environment { store: Some(store.clone()), ..Environment::default() };
     let target = cli(&["get", "jobs"]).connection.target(around()).expect("one is in use");
     assert_eq!((&target.urls, target.context.as_deref()), (&fake.url, Some("hall")));
     assert_eq!(target.options.token.expect("kept").root, authority.root().ok());
-    // The same URL by an argument has the same token; another has none.
+    // Passing the same URL as an argument uses the same token; another URL uses none.
     let target = cli(&["get", "jobs", "--coordinator", &fake.url]).connection.target(around()).expect("the same");
     assert!(target.context.is_none() && target.options.token.is_some());
     let target = cli(&["get", "jobs", "--coordinator", "https://other"]).connection.target(around()).expect("another");
     assert!(target.options.token.is_none());
-    // The environment comes before the context in use, and behind an argument.
+    // Arguments override the environment, which overrides the current context.
     let around = || Environment { coordinator: Some("https://other".into()), token: Some(token.reveal()), ..around() };
     let target = cli(&["get", "jobs"]).connection.target(around()).expect("another");
     assert!(target.urls == "https://other" && target.options.token.expect("given") == token && target.login.is_none());
     let target = cli(&["get", "jobs", "--context", "hall"]).connection.target(around()).expect("there");
     assert!(target.urls == fake.url && target.options.token.expect("kept") != token);
 
-    // Its argument is no --coordinator.
+    // `login` takes its URL as a positional argument, not as --coordinator.
     assert_eq!(cli(&["login", &fake.url]).connection.coordinator, None);
 
     let table = format!("CURRENT   NAME   COORDINATOR\n*         hall   {}\n", fake.url);
@@ -99,7 +99,7 @@ impl<const N: usize> Concat for [Result<String, ef_proto::error::Error>; N] {
 }
 
 #[tokio::test]
-async fn commands_that_change_something_tell_their_context() {
+async fn mutating_commands_print_their_context() {
     let fake = Fake::start(members);
     for (args, tells) in [
         (&["cancel", "pumps"][..], true),
@@ -193,7 +193,7 @@ async fn root_is_replaced_in_two_steps_or_waited_for() {
 }
 
 #[tokio::test]
-async fn record_of_changes_is_shown_and_verified() {
+async fn audit_log_is_shown_and_verified() {
     let fake = Fake::start(|world| {
         world.audit(1, "ada", "");
         world.audit(2, "eve\u{1b}[2J", "");

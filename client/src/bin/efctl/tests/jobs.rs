@@ -18,7 +18,7 @@ fn file(sql: &str) -> (tempfile::TempDir, String) {
 }
 
 #[tokio::test]
-async fn submit_sends_text_variables_and_name() {
+async fn submit_sends_sql_variables_and_name() {
     let fake = Fake::start(|_| {});
     let (_directory, path) = file(SQL);
     let out = efctl(&fake, &["submit", &path, "-D", "in=/data", "-p", "3"]).await.done();
@@ -32,7 +32,7 @@ async fn submit_sends_text_variables_and_name() {
 }
 
 #[tokio::test]
-async fn the_name_on_the_command_line_is_above_that_of_the_file() {
+async fn name_flag_overrides_name_in_file() {
     let fake = Fake::start(|_| {});
     let (_directory, path) = file(&format!("SET 'pipeline.name' = 'from file';\n{SQL} -- the end"));
     efctl(&fake, &["submit", &path, "-D", "in=/data"]).await.done();
@@ -41,14 +41,14 @@ async fn the_name_on_the_command_line_is_above_that_of_the_file() {
     let asked = world.asked("submit");
     assert_has(asked[0], &["name: \"from file\""]);
     assert_has(asked[1], &["name: \"it's mine\"", "-- the end\\n;\\nSET 'pipeline.name' = 'it''s mine';\\n"]);
-    // And what was made of it plans to that name.
+    // The SQL that was sent plans to a job of that name.
     let sql = format!("SET 'pipeline.name' = 'from file';\n{SQL} -- the end\n;\nSET 'pipeline.name' = 'it''s mine';\n");
     let vars = [("in".to_string(), "/data".to_string())].into();
     assert_eq!(ef_client::embedded::plan(&sql, &vars, "x", None).expect("it plans").name, "it's mine");
 }
 
 #[tokio::test]
-async fn bad_sql_is_told_with_its_place_and_never_sent() {
+async fn bad_sql_is_reported_with_position_and_never_sent() {
     let fake = Fake::start(|_| {});
     let (_directory, path) = file(&SQL.replace("v > 1", "w > 1"));
     let message = efctl(&fake, &["submit", &path, "-D", "in=/data"]).await.failed(2);
@@ -59,7 +59,7 @@ async fn bad_sql_is_told_with_its_place_and_never_sent() {
 }
 
 #[tokio::test]
-async fn submit_sends_what_the_inference_runtime_said_of_the_models() {
+async fn submit_sends_model_metadata_from_inference_runtime() {
     let fake = Fake::start(|_| {});
     let demo = Path::new(env!("CARGO_MANIFEST_DIR")).join("demo");
     let (sql, model) = (demo.join("pumps.sql").display().to_string(), demo.join("pumps.onnx").display().to_string());
@@ -71,7 +71,7 @@ async fn submit_sends_what_the_inference_runtime_said_of_the_models() {
 }
 
 #[tokio::test]
-async fn submit_waits_for_the_end_and_tells_events_meanwhile() {
+async fn submit_waits_for_the_end_and_prints_events() {
     let fake = Fake::start(|world| {
         world.states.extend(["DEPLOYING", "RUNNING", "FINISHED"]);
         world.event(1, "STATE", "the job is running");
@@ -111,7 +111,7 @@ async fn a_limit_leaves_the_job_running_and_is_exit_code_4() {
 }
 
 #[tokio::test]
-async fn ctrl_c_leaves_the_job_running_and_says_how_to_end_it() {
+async fn ctrl_c_leaves_job_running_and_shows_how_to_stop_it() {
     let fake = Fake::start(|_| {});
     let (_directory, path) = file(SQL);
     let efctl = Efctl::new();
@@ -158,7 +158,7 @@ async fn a_dry_run_with_a_savepoint_shows_where_its_state_goes() {
 }
 
 #[tokio::test]
-async fn what_a_new_text_would_lose_is_told_and_asked_on_a_terminal() {
+async fn state_loss_is_reported_and_confirmed_on_a_terminal() {
     let fake = Fake::start(|world| {
         small(world);
         let holds = Contents { windows: 34, keys: 3, ..Contents::default() };
@@ -194,7 +194,7 @@ async fn what_a_new_text_would_lose_is_told_and_asked_on_a_terminal() {
 }
 
 #[tokio::test]
-async fn replacement_is_waited_for_until_it_runs_or_has_gone_back() {
+async fn replace_waits_until_revision_runs_or_rolls_back() {
     let fake = Fake::start(small);
     let (_directory, path) = file(SQL);
     let replace = |more: &[&'static str]| {
@@ -210,7 +210,7 @@ async fn replacement_is_waited_for_until_it_runs_or_has_gone_back() {
         out.ends_with("job pumps-1 (pumps) not replaced (dry run)\n") && out.contains("State of job pumps-1:"),
         "{out}"
     );
-    // The first look is for the job itself.
+    // The first request only looks up the job.
     let states = [("", ""), ("WAITING", ""), ("STARTING", ""), ("RUNNING", "")];
     fake.change(|world| world.replacement_states.extend(states));
     let replacing = "job pumps-1 (pumps) replacing with revision 2\n";
@@ -243,7 +243,7 @@ async fn replacement_is_waited_for_until_it_runs_or_has_gone_back() {
         world.jobs[0].sql = SQL.into();
     });
     assert_eq!(run(&[]).await.done(), "job pumps-1 (pumps) unchanged\n");
-    // One that knows no revisions would run the text beside the job.
+    // A coordinator without revisions would run the SQL as a second job.
     fake.change(|world| world.jobs[0].job.as_mut().expect("made with one").revision = 0);
     assert_has(&run(&[]).await.failed(1), &["older version"]);
     let nobody = ["submit", &path, "-D", "in=/data", "--replace", "nobody"];
@@ -300,7 +300,7 @@ async fn watching_prints_the_rows_that_change() {
     let out = efctl.out.text();
     let [heads, running, heads_now, failed] = out.lines().collect::<Vec<_>>()[..] else { panic!("{out}") };
     assert!(heads.starts_with("ID ") && running.contains("RUNNING"), "{out}");
-    // A column appears with the first job that has something in it.
+    // A column appears once a job has a value for it.
     assert!(heads_now.ends_with("REASON") && failed.contains("FAILED"), "{out}");
     assert_has(&efctl.err.text(), &["the coordinator is back"]);
 }
@@ -326,7 +326,7 @@ async fn watching_as_json_prints_a_line_for_each_change() {
 }
 
 #[tokio::test]
-async fn describe_tells_of_a_job_in_words_and_as_data() {
+async fn describe_prints_job_as_text_and_as_data() {
     let fake = Fake::start(small);
     assert_has(
         &efctl(&fake, &["describe", "job", "pumps"]).await.done(),

@@ -3,7 +3,7 @@
 use super::*;
 use ef_proto::wire::generated::control::{Backlog, Site, SiteJob};
 
-/// One site runs its job, one is away, and one has not got it.
+/// One site runs its job, one is offline, and one has not received the job.
 fn fleet(world: &mut World) {
     let job = world.job("pumps-1", "pumps", "RUNNING").job.as_mut().expect("made with one");
     (job.sites, job.sites_running) = (3, 2);
@@ -62,7 +62,7 @@ async fn watching_sites_prints_those_that_change() {
 }
 
 #[tokio::test]
-async fn describe_tells_of_a_site_and_its_jobs() {
+async fn describe_prints_site_and_its_jobs() {
     let fake = Fake::start(fleet);
     let text = efctl(&fake, &["describe", "site", "plant-b"]).await.done();
     assert_has(&text, &["State:      CONNECTED", "Labels:     line=b"]);
@@ -77,7 +77,7 @@ async fn describe_tells_of_a_site_and_its_jobs() {
 }
 
 #[tokio::test]
-async fn jobs_tell_at_how_many_sites_they_run_once_one_is_divided() {
+async fn job_list_shows_site_count_once_a_job_runs_at_sites() {
     let fake = Fake::start(fleet);
     let table = efctl(&fake, &["get", "jobs"]).await.done();
     let expected = "\

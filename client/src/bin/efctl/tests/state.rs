@@ -37,7 +37,7 @@ async fn an_older_checkpoint_is_not_taken_for_the_requested_one() {
     let fake = Fake::start(with_checkpoint);
     let message = efctl(&fake, &["checkpoint", "pumps", "--wait=10ms"]).await.failed(4);
     assert_eq!(message, "the checkpoint of job pumps-1 is not complete after 10ms");
-    // A periodic one that fails is not ours, the requested one is.
+    // A failed periodic checkpoint is ignored; a failed requested one fails the command.
     fake.change(|world| {
         world.checkpoints.push(checkpoint(7, "FAILED", "periodic"));
         world.next_checkpoint = Some(checkpoint(9, "FAILED", "requested"));
@@ -90,7 +90,7 @@ savepoint sp-1 completed in 1.00s: 2000.0kB in /save/savepoint-pumps-1-sp-1
 }
 
 #[tokio::test]
-async fn a_savepoint_that_takes_too_long_or_is_interrupted_goes_on() {
+async fn savepoint_continues_after_timeout_or_interrupt() {
     let fake = Fake::start(small);
     let message = efctl(&fake, &["savepoint", "create", "pumps", "--wait=10ms"]).await.failed(4);
     assert_eq!(message, "savepoint sp-1 is IN_PROGRESS after 10ms");
@@ -101,7 +101,7 @@ async fn a_savepoint_that_takes_too_long_or_is_interrupted_goes_on() {
 }
 
 #[tokio::test]
-async fn relative_places_are_sent_from_the_root_on() {
+async fn relative_paths_are_sent_as_absolute_paths() {
     let fake = Fake::start(small);
     efctl(&fake, &["savepoint", "create", "pumps", "saves"]).await.done();
     let here = std::env::current_dir().expect("a directory").join("saves");

@@ -46,7 +46,7 @@ async fn cordon_and_uncordon_change_a_worker() {
 }
 
 #[tokio::test]
-async fn drain_says_which_jobs_move_and_waits_until_they_have() {
+async fn drain_lists_moving_jobs_and_waits_for_them() {
     let fake = Fake::start(fleet);
     let out = efctl(&fake, &["drain", "w1", "--dry-run"]).await.done();
     assert_eq!(out, "worker w1 draining: job pumps-1 moves (dry run)\n");

@@ -20,10 +20,10 @@ use std::sync::Arc;
 
 type Result<T> = std::result::Result<T, PlannerError>;
 
-/// Keys of Flink's CONFIG for models on a server. They change nothing here.
+/// Flink's CONFIG keys for remote models. They are accepted and ignored.
 const FLINKS: [&str; 4] = ["async", "max-concurrent-operations", "output-mode", "timeout"];
 
-/// A column that an operator takes, and the type that it is cast to.
+/// An input column of an operator, and the type to cast it to, if any.
 type Wanted = (Column, Option<DataType>);
 
 /// A call with its planned input.
@@ -36,7 +36,7 @@ struct Call<'a> {
     config: (&'a [(String, String)], Span),
 }
 
-/// `zone`: the session's.
+/// Plans a call of a model function. `zone` is the session's time zone.
 pub fn plan(
     function: OfModel,
     call: &TableCall,
@@ -64,7 +64,7 @@ pub fn plan(
     }
 }
 
-/// The model of this name; `name$3` is its version 3.
+/// Looks up a declared model; `name$3` selects its version 3.
 fn declared(models: &BTreeMap<String, Arc<Declared>>, name: &str, at: Span) -> Result<Declared> {
     if let Some(model) = models.get(name) {
         return Ok(model.as_ref().clone());
@@ -76,7 +76,7 @@ fn declared(models: &BTreeMap<String, Arc<Declared>>, name: &str, at: Span) -> R
     };
     let (Some(scoring), Ok(version @ 1..)) = (&mut model.scoring, version.parse()) else {
         let error = PlannerError::new(format!("model `{plain}` has no version `{version}`"), at);
-        return Err(error.hint("accepted: a number from 1, behind the name of a model of the registry"));
+        return Err(error.hint("accepted: a number from 1, after the name of a model of the registry"));
     };
     let reference = &mut scoring.score.reference;
     *reference = Reference { model: reference.model.clone(), alias: String::new(), version, optional: false };
@@ -97,7 +97,7 @@ impl Call<'_> {
         Ok((column, ty))
     }
 
-    /// The columns of the last DESCRIPTOR, for the model's inputs.
+    /// Matches the columns of the last DESCRIPTOR to the model's inputs.
     fn inputs(&self, model: &Model) -> Result<Vec<Wanted>> {
         let (name, wanted) = (&model.name, &model.inputs.fields);
         let (idents, at) = self.descriptors.last().copied().unwrap_or((&[], self.call.span));
@@ -119,7 +119,7 @@ impl Call<'_> {
         idents.iter().zip(wanted).map(fitted).collect()
     }
 
-    /// The one column of the first DESCRIPTOR. `what`: it is, for the message.
+    /// The single column of the first DESCRIPTOR. `what` names its role in error messages.
     fn single(&self, what: &str) -> Result<(&Ident, Column, DataType)> {
         let ([ident], _) = self.descriptors[0] else {
             return Err(
@@ -192,7 +192,7 @@ impl Call<'_> {
             let is_text = ty == DataType::String;
             if learner.numbered_classes().is_none() && !is_text || is_text && learner.classes.is_empty() {
                 let message = format!("the label `{}` is {ty}, which model `{name}` does not predict", ident.value);
-                return wrong(message, "accepted: a STRING where 'classes' are texts, else a number or a BOOLEAN");
+                return wrong(message, "accepted: a STRING where 'classes' are strings, else a number or a BOOLEAN");
             }
             wanted.push((column, matches!(ty, DataType::Decimal { .. }).then_some(DataType::Float64)));
         }
@@ -254,7 +254,7 @@ impl Call<'_> {
         let number = |text: Option<&str>, default: f64| match text.map(|text| (text, text.trim().parse::<f64>())) {
             None => Ok(default),
             Some((_, Ok(number))) if number > 0.0 && number.is_finite() => Ok(number),
-            Some((text, _)) => Err(self.error(format!("'{text}' is no number greater than 0"), self.config.1)),
+            Some((text, _)) => Err(self.error(format!("'{text}' is not a number greater than 0"), self.config.1)),
         };
         let [given, threshold] = self.config(["delta", "threshold"])?;
         let (delta, threshold) = (number(given, delta)?, number(threshold, 50.0)?);
@@ -263,7 +263,7 @@ impl Call<'_> {
         self.node(Arc::new(detecting), [vec![(column, None)], self.keys()?].concat())
     }
 
-    /// Casts go below the node, and their columns away above it.
+    /// Builds the operator's node. Casts are computed in a projection before it, and the cast columns are dropped after it.
     fn node(&self, operator: Arc<dyn TableOperator>, wanted: Vec<Wanted>) -> Result<LogicalPlan> {
         let (mut args, mut casts) = (Vec::new(), Vec::new());
         for (column, ty) in wanted {

@@ -1,4 +1,4 @@
-//! The options of `'provider' = 'learn'`. An algorithm asks only for its own, so that any other is refused.
+//! The options of `'provider' = 'learn'`. Each algorithm reads only its own options, so all others are rejected.
 
 use crate::planner::logical::models::Training;
 use ef_proto::connector::{Opt, OptionError, Options, parse_duration_ms};
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const CLASSES_MAX: usize = 256;
 
-/// The window of boosted trees is part of every checkpoint: at most this many values.
+/// Maximum number of values in the training window of boosted trees, which is part of every checkpoint.
 const WINDOW_VALUES_MAX: u64 = 8 << 20;
 
 const ALGORITHMS: &str =
@@ -87,7 +87,7 @@ fn learner(model: &Model, options: &mut Options) -> Result<Learner, OptionError>
         budget: 0.0,
         only_better: false,
     };
-    // The scale of an input means nothing to the other two.
+    // Naive Bayes and boosted trees are insensitive to the scale of their inputs.
     if !matches!(algorithm, NaiveBayes | BoostedTrees) {
         learner.scales = SCALE.choice(options, [("standard", true), ("none", false)])?;
         learner.rate = RATE.get(options, positive)?;
@@ -133,7 +133,7 @@ fn classes(text: &str) -> Option<Vec<String>> {
     is_accepted.then(|| classes.into_iter().map(Into::into).collect())
 }
 
-/// The output of the learner that fills each declared one.
+/// Maps each declared output to the learner's output that fills it.
 fn bindings(model: &Model, learner: &Learner) -> Result<Vec<String>, String> {
     let is_float = |ty: &DataType| matches!(ty, DataType::Float32 | DataType::Float64);
     let fields = &model.outputs.fields;

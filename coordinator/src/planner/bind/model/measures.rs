@@ -1,4 +1,4 @@
-//! The aggregates of `ML_EVALUATE` and `ML_DRIFT`, over rows that were scored or put into bins.
+//! The aggregates of `ML_EVALUATE` and `ML_DRIFT`, over scored or binned rows.
 
 use crate::planner::functions::{LIBRARY, core};
 use crate::planner::logical::nodes::{TimeAttribute, WINDOW_COLUMNS, WindowTvf};
@@ -24,7 +24,7 @@ fn grouped(input: LogicalPlan, keys: Vec<Expr>, aggregates: Vec<Expr>) -> Result
     Ok((grouped, columns))
 }
 
-/// One row that is updated, with Flink's column `result` and the names of its metrics.
+/// Plans `ML_EVALUATE`: a single updating row, with Flink's column `result` and Flink's metric names.
 pub fn evaluate(scored: LogicalPlan, label: Column, prediction: Column, is_regression: bool) -> Result<LogicalPlan> {
     let (label, mut prediction) = (Expr::Column(label), Expr::Column(prediction));
     if !is_regression && prediction.get_type(scored.schema())?.is_floating() {
@@ -59,7 +59,7 @@ pub fn evaluate(scored: LogicalPlan, label: Column, prediction: Column, is_regre
     plan.project([result.alias("result")])?.build()
 }
 
-/// A row for each tumbling window, input and version. `binned` has [`Bins::added`] as its last columns.
+/// Plans `ML_DRIFT`: one row per tumbling window, model input and version. `binned` has [`Bins::added`] as its last columns.
 pub fn drift(
     binned: LogicalPlan,
     (size_ms, size_at): (i64, Span),
@@ -79,7 +79,7 @@ pub fn drift(
         return Err(error.hint("accepted: a table with a WATERMARK, or with a column AS PROCTIME()"));
     };
     let planned = || {
-        // Only these columns stay, so that none of the table's has the name of a window's.
+        // Keep only these columns, so that no table column clashes with a window column's name.
         let added = &columns[columns.len() - Bins::added().len()..];
         let kept = added.iter().chain([time.column()]).cloned().map(Expr::Column);
         let kept = LogicalPlanBuilder::from(binned.clone()).project(kept)?.build()?;

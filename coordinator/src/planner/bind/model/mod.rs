@@ -58,7 +58,7 @@ pub fn create(files: &dyn ModelInspector, statement: &CreateModel) -> Result<Dec
     Ok(Declared { model: Model { name: name.text.clone(), ..model }, scoring: None, training: None })
 }
 
-/// The outputs that the graph fills.
+/// The outputs computed by the model's graph, as opposed to METADATA outputs.
 fn own_outputs(statement: &CreateModel) -> Schema {
     Schema::new(statement.outputs.iter().filter(|(_, key)| key.is_none()).map(|(field, _)| field.clone()).collect())
 }
