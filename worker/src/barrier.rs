@@ -1,35 +1,35 @@
 //! Barrier alignment of one task: which channels may be read, and when the task snapshots.
 //!
 //! Aligned barriers, exactly once: after a channel has delivered barrier E it is not read again until every live
-//! channel has. A channel that ended counts as aligned. Pure: the task asks and obeys.
+//! channel has. A channel that ended counts as aligned. This is a pure state machine, driven by the task.
 
 use ef_proto::ids::Epoch;
 
-/// What the task does about the frame it has just taken.
+/// The action that a task takes after barrier alignment has processed a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing: go on reading the channels that are not blocked.
+    /// Keep reading the channels that are not blocked.
     Continue,
-    /// All live channels have delivered this barrier: snapshot, pass it on, then read all channels again.
+    /// All live channels have delivered this barrier: snapshot, forward the barrier, then unblock all channels.
     Snapshot(Epoch),
-    /// The barrier is older than one already seen (its checkpoint was given up): drop it.
+    /// The barrier is older than one already seen (its checkpoint was aborted): drop it.
     Stale(Epoch),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum State {
-    /// No barrier is under way.
+    /// No alignment is in progress.
     Open,
     /// Waiting for `epoch` on the channels that are not yet blocked.
     Aligning { epoch: Epoch, blocked: Vec<bool> },
 }
 
-/// The alignment of one task over its input channels.
+/// Checkpoint barrier alignment across the input channels of one task.
 #[derive(Clone, Debug)]
 pub struct Alignment {
     state: State,
     ended: Vec<bool>,
-    /// Highest epoch that was snapshotted or given up.
+    /// The highest epoch that was snapshotted or aborted.
     done: Epoch,
 }
 
@@ -46,7 +46,7 @@ impl Alignment {
         self.ended.iter().all(|ended| *ended)
     }
 
-    /// Barrier `epoch` came out of `channel`.
+    /// Handles the arrival of barrier `epoch` on `channel`.
     pub fn on_barrier(&mut self, channel: usize, epoch: Epoch) -> Step {
         assert!(!self.is_blocked(channel), "a blocked channel is not read");
         if epoch <= self.done {
@@ -55,8 +55,8 @@ impl Alignment {
         match &mut self.state {
             State::Aligning { epoch: current, .. } if epoch < *current => return Step::Stale(epoch),
             State::Aligning { epoch: current, blocked } if epoch == *current => blocked[channel] = true,
-            // A newer barrier overtakes: the older checkpoint has been given up, or its barrier would have come
-            // first on this channel.
+            // A newer barrier supersedes the current alignment: the older checkpoint was aborted, or its barrier would
+            // have arrived first on this channel.
             State::Open | State::Aligning { .. } => {
                 let mut blocked = vec![false; self.ended.len()];
                 blocked[channel] = true;
@@ -72,7 +72,7 @@ impl Alignment {
         self.complete()
     }
 
-    /// The coordinator gave `epoch` up: unblock, and treat its barriers as stale.
+    /// The coordinator aborted `epoch`: unblocks the channels and treats its barriers as stale.
     pub fn on_abort(&mut self, epoch: Epoch) {
         self.done = self.done.max(epoch);
         if matches!(&self.state, State::Aligning { epoch: current, .. } if *current <= epoch) {

@@ -1,6 +1,6 @@
-//! The clock that everything in this process is given. It follows the wall clock, with one promise more: it goes
-//! forward. After a step back (a gateway whose clock was wrong meets NTP) it runs at half speed until the wall clock
-//! has caught up, so that no checkpoint, scan or flush waits for an hour that comes a second time.
+//! The process-wide clock. It follows the wall clock but never goes backwards. After a backward jump (for example when
+//! NTP corrects a gateway's clock) it runs at half speed until the wall clock has caught up, so that no checkpoint,
+//! scan or flush has to wait for the repeated period.
 
 use crate::connector::sync::lock;
 use std::sync::Mutex;
@@ -20,14 +20,14 @@ impl Clock {
         Clock { started, started_ns, forward: Mutex::new(Forward { elapsed_ns: 0, now_ns: started_ns }) }
     }
 
-    /// Milliseconds since the epoch.
+    /// Milliseconds since the Unix epoch.
     pub fn now_ms(&self) -> i64 {
         let mut forward = lock(&self.forward);
         forward.step(self.started.elapsed().as_nanos() as i64, wall_ns()) / 1_000_000
     }
 
-    /// Milliseconds since the epoch as of the start, plus what has passed since: for intervals and time-outs, which a
-    /// step of the wall clock must not end.
+    /// The Unix time at startup plus the monotonic time since, in milliseconds. For intervals and timeouts, which a
+    /// wall clock jump must not affect.
     pub fn steady_ms(&self) -> u64 {
         (self.started_ns + self.started.elapsed().as_nanos() as i64).max(0) as u64 / 1_000_000
     }
@@ -45,18 +45,18 @@ fn wall_ns() -> i64 {
     now.duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos() as i64)
 }
 
-/// The rule, without a clock.
+/// The forward-only rule as pure state, without access to a clock.
 struct Forward {
     elapsed_ns: i64,
     now_ns: i64,
 }
 
 impl Forward {
-    /// `elapsed_ns` never goes back; `wall_ns` may.
+    /// Advances the time and returns it. `elapsed_ns` is monotonic; `wall_ns` may jump back.
     fn step(&mut self, elapsed_ns: i64, wall_ns: i64) -> i64 {
         let passed = elapsed_ns - self.elapsed_ns;
         self.elapsed_ns = elapsed_ns;
-        // Behind us: half speed, but not past it.
+        // If the wall clock lags, run at half speed until it catches up.
         self.now_ns = if wall_ns >= self.now_ns { wall_ns } else { self.now_ns + passed / 2 };
         self.now_ns
     }
@@ -72,7 +72,7 @@ mod tests {
     fn step_back_slows_the_clock_until_the_wall_clock_has_caught_up() {
         let mut clock = Forward { elapsed_ns: 0, now_ns: 1000 * S };
         assert_eq!(clock.step(S, 1001 * S), 1001 * S);
-        // Ten seconds back.
+        // The wall clock jumps back ten seconds.
         let mut last = 1001 * S;
         for second in 1..=30 {
             let now = clock.step((1 + second) * S, (991 + second) * S);

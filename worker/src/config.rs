@@ -1,4 +1,4 @@
-//! What a worker is given to work with, and the checks of what a person gives it on the command line.
+//! The worker's configuration, and validation of its command-line flags.
 
 use crate::room::Room;
 use crate::secrets::Secrets;
@@ -11,32 +11,32 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// `worker.memory` when nobody says otherwise: half of the machine's memory, at most this. A process with 32 bits has addresses
-/// for less.
+/// Upper limit for the default `worker.memory`, which is half of the machine's memory. It is lower for 32-bit processes
+/// because of their address space.
 pub const MEMORY_BYTES_MAX_DEFAULT: u64 = if usize::BITS == 32 { 1 << 30 } else { 4 << 30 };
 
-/// Bytes that may wait on one channel between two tasks before its sender waits.
+/// Bytes that may be queued on one channel between two tasks before the sender blocks.
 pub const CHANNEL_CREDIT_BYTES: usize = 4 << 20;
 
 #[derive(Clone, Debug)]
 pub struct WorkerConfig {
-    /// For state: hot tables, RocksDB's caches and memtables. Not for code, Arrow batches in flight and libraries.
+    /// Memory budget for state: hot tables, RocksDB's caches and memtables. Excludes code, Arrow batches in flight and libraries.
     pub memory_bytes: u64,
-    /// Shares that the memory is divided into; a deployment has as many as it takes slots.
+    /// The number of slots. Memory is divided equally among them, and a deployment gets the share of its slots.
     pub slots: u32,
-    /// Scratch space of this process alone: live RocksDB directories, staged snapshots. Wiped at the start.
+    /// Scratch directory private to this process: live RocksDB directories and staged snapshots. Wiped at startup.
     pub work_dir: PathBuf,
-    /// The name and the labels of the place, which options of tables may name.
+    /// The site's name and labels, which table options may reference.
     pub site: String,
     pub labels: BTreeMap<String, String>,
     pub secrets: Secrets,
-    /// What connectors keep across deployments and restarts of the process; None: it keeps nothing.
+    /// Directory for connector data that survives deployments and process restarts. None: nothing is persisted.
     pub durable_dir: Option<PathBuf>,
-    /// On the disk of its directories.
+    /// The budget of the disk that holds the worker's directories.
     pub room: Room,
-    /// Checkpoints outlive this process, so that another one can go on with its jobs.
+    /// Whether checkpoints outlive this process, so that another process can resume its jobs.
     pub resumable: bool,
-    /// Negative controls of the tests.
+    /// Injected bugs, which the tests must detect.
     pub bugs: Bugs,
 }
 
@@ -56,15 +56,15 @@ pub fn backend(config: &BTreeMap<String, String>) -> Result<Backend, Error> {
     }
 }
 
-/// `--memory` or `SET 'worker.memory'`: a size, or a share of what the machine has. None: half of it,
-/// [`MEMORY_BYTES_MAX_DEFAULT`] at most.
+/// Parses `--memory` or `SET 'worker.memory'`: a size, or a share of the machine's memory. The default is half of that
+/// memory, at most [`MEMORY_BYTES_MAX_DEFAULT`].
 pub fn memory_bytes(text: Option<&str>, machine_bytes: u64) -> Result<u64, Error> {
     let Some(text) = text else { return Ok((machine_bytes / 2).clamp(64 << 20, MEMORY_BYTES_MAX_DEFAULT)) };
     parse_state_memory(text, machine_bytes)
         .ok_or_else(|| Error::invalid(format!("--memory: found '{text}'; accepted: {MEMORY_ACCEPTED}")))
 }
 
-/// `--data-dir` unless given: where services keep their state, or where programs of this person do.
+/// The default `--data-dir`: under `/var/lib` for root, otherwise under the user's XDG state directory.
 pub fn data_dir(root: bool, variable: impl Fn(&str) -> Option<OsString>) -> Result<PathBuf, Error> {
     let directory = |name| variable(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let state = match root {
@@ -72,11 +72,11 @@ pub fn data_dir(root: bool, variable: impl Fn(&str) -> Option<OsString>) -> Resu
         false => directory("XDG_STATE_HOME").or_else(|| directory("HOME").map(|home| home.join(".local/state"))),
     };
     let state =
-        state.ok_or_else(|| Error::invalid("there is no HOME to keep data in; say with --data-dir DIR where"))?;
+        state.ok_or_else(|| Error::invalid("there is no HOME to keep data in; set a directory with --data-dir DIR"))?;
     Ok(state.join("edgeflow/worker"))
 }
 
-/// `--data-listen`: where other workers send rows to.
+/// Checks that `--data-listen`, where other workers send rows, is a loopback address unless `--insecure` is set.
 pub fn check_data_listen(listen: SocketAddr, insecure: bool) -> Result<(), Error> {
     if insecure || listen.ip().is_loopback() {
         return Ok(());
@@ -88,12 +88,12 @@ pub fn check_data_listen(listen: SocketAddr, insecure: bool) -> Result<(), Error
     )))
 }
 
-/// What other workers are told to dial: `--data-address`, or the address that the exchange listens at.
+/// The address advertised to other workers: `--data-address`, or else the exchange's listen address.
 pub fn data_address(given: Option<&str>, listens: SocketAddr) -> Result<String, Error> {
     match given {
         None if listens.ip().is_unspecified() => Err(Error::invalid(format!(
-            "--data-listen {listens} is every address of this machine; say with --data-address HOST:PORT which one \
-             other workers are to dial"
+            "--data-listen {listens} is every address of this machine; set the one that other workers \
+             connect to with --data-address HOST:PORT"
         ))),
         None => Ok(listens.to_string()),
         Some(given) => {
@@ -103,7 +103,7 @@ pub fn data_address(given: Option<&str>, listens: SocketAddr) -> Result<String, 
             if host.is_empty() || (host.contains(':') && !host.starts_with('[')) {
                 return Err(malformed());
             }
-            // Port 0 stands for the one that was free, as in --data-listen.
+            // Port 0 means the port that was actually bound, as in `--data-listen`.
             let port = if port == 0 { listens.port() } else { port };
             Ok(format!("{host}:{port}"))
         }
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn data_directory_is_the_service_s_or_the_person_s() {
+    fn default_data_directory_depends_on_the_user() {
         let of = |root, variables: &[(&str, &str)]| {
             let found = |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| value.into());
             data_dir(root, found).ok().map(|path| path.display().to_string())
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn listening_for_other_machines_needs_the_word_and_an_address() {
+    fn public_listener_needs_insecure_flag_and_an_address() {
         let parse = |text: &str| text.parse::<SocketAddr>().expect("an address");
         assert!(check_data_listen(parse("127.0.0.1:0"), false).is_ok());
         assert!(check_data_listen(parse("[::1]:0"), false).is_ok());

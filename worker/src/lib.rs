@@ -1,5 +1,5 @@
 //! EdgeFlow's TaskManager: runs the subtasks of an operator graph over Arrow batches, keeps their keyed state and
-//! takes part in checkpoints. Knows no SQL; what to run comes as an `ef_proto::plan::Plan`.
+//! takes part in checkpoints. It never sees SQL: a job arrives as an `ef_proto::plan::Plan`.
 
 pub mod agent;
 pub mod barrier;

@@ -1,7 +1,7 @@
-//! `ef-worker` as a file of its own. In the packages it is a name of `efctl`.
+//! The separate `ef-worker` binary. In the packages, `ef-worker` is an alias of `efctl`.
 
-/// A batch is a few large buffers that live for a millisecond: glibc's allocator gives them back to the kernel and takes
-/// them again, at a third of the CPU time of a job.
+/// A batch is a few large buffers that live for a millisecond. glibc's allocator returns them to the kernel and
+/// requests them again, which costs a third of a job's CPU time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

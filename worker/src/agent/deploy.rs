@@ -1,4 +1,4 @@
-//! From a plan to running tasks: those that are placed here. Fuses operators, restores state, starts threads.
+//! Turns a plan into the running tasks that are placed on this worker: fuses operators, restores state, starts threads.
 
 use super::full;
 use super::models::Models;
@@ -36,43 +36,43 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-/// What a deployment works with.
+/// The configuration and shared resources that a deployment needs.
 pub(super) struct Deployment {
     pub id: DeploymentId,
     pub config: WorkerConfig,
     pub clock: Clock,
-    /// Where the job's checkpoints lie.
+    /// The location of the job's checkpoints.
     pub root: Root,
-    /// The way to other workers; None: all tasks run here.
+    /// The network exchange with other workers. None: all tasks run on this worker.
     pub exchange: Option<Arc<Exchange>>,
     pub bridges: Bridges,
     pub events: Events,
-    /// See `Place::last`.
+    /// Set if the job will not resume after this deployment; see `Place::last`.
     pub last: Arc<AtomicBool>,
 }
 
-/// What a deployment holds beside its tasks. Each task has a share of it, and drops the share before it drops its
-/// sender of events. So when that channel closes, nothing of the deployment is there any more.
+/// Resources that a deployment's tasks share. Each task drops its reference before it drops its event sender, so all
+/// resources are released by the time the event channel closes.
 struct Held {
     scratch: tempdir::Owned,
     _registration: Option<Registration>,
     _modules: Modules,
-    /// None: the job uses no registry.
+    /// None if the job does not use the model registry.
     models: Option<Models>,
 }
 
-/// A task's thread, from the outside.
+/// A handle to a running task's thread.
 pub(super) struct Started {
     pub control: Handle,
-    /// Every operator's subtask that the task runs.
+    /// The operator subtasks that the task runs.
     pub subtasks: Vec<SubtaskId>,
-    /// Of the first of them, which counts the task's time.
+    /// Metrics of the first subtask, where the task's time is recorded.
     pub metrics: Arc<OperatorMetrics>,
 }
 
 pub(super) type Failed = (OperatorId, Error);
 
-/// Starts all tasks of the deployment that are placed here; none, if one of them cannot start.
+/// Starts all tasks of the deployment that are placed on this worker. If one cannot start, none runs.
 pub(super) async fn deploy(
     with: Deployment,
     mut command: Deploy,
@@ -82,7 +82,7 @@ pub(super) async fn deploy(
     if let (None, Some(what)) = (&command.restore, full::told(&plan)) {
         tracing::info!("{what}");
     }
-    // First of all: other workers may be ready long before the state is here.
+    // Register the channels first: other workers may connect long before the state is downloaded.
     let (wiring, registration) = Wiring::new(&with, &plan, command.placement.clone()).map_err(nowhere)?;
     let modules = plan.modules.clone();
     let modules = tokio::task::spawn_blocking(move || Modules::load(&modules)).await;
@@ -105,14 +105,14 @@ pub(super) async fn deploy(
         let part = download_boxed(with.root.clone(), old, held.scratch.path().join(name)).await;
         restored.entry(subtask).or_default().push(part.map_err(|e| (subtask.operator, e))?);
     }
-    // Opening stores and reading model files blocks; the runtime's threads are not for that.
+    // Opening stores and reading model files blocks, so keep it off the async runtime's threads.
     let build = move || Builder::new(&with, &command, &plan, wiring, held, restored, heirs)?.build();
     let built = tokio::task::spawn_blocking(build).await;
     let (started, metered) = built.map_err(|e| nowhere(Error::new(Code::Internal, format!("deployment: {e}"))))??;
     Ok((started, metered, models))
 }
 
-/// Boxed, because the compiler cannot see through the streams in `download` that the future is Send.
+/// Boxed because the compiler cannot prove that the future is `Send` through the streams in `download`.
 fn download_boxed(
     root: Root,
     old: SubtaskState,
@@ -121,7 +121,7 @@ fn download_boxed(
     Box::pin(async move { download(&root, old, directory).await })
 }
 
-/// Every new subtask that runs here with each old one whose key groups it takes over.
+/// Pairs each new subtask on this worker with each old subtask whose key groups it takes over.
 fn to_download(command: &Deploy, plan: &Plan, wiring: &Wiring) -> Vec<(SubtaskId, SubtaskState)> {
     let mut wanted = Vec::new();
     for state in command.restore.iter().flat_map(|manifest| &manifest.operators) {
@@ -131,8 +131,7 @@ fn to_download(command: &Deploy, plan: &Plan, wiring: &Wiring) -> Vec<(SubtaskId
         for subtask in subtasks.filter(|subtask| wiring.is_here(*subtask)) {
             let range = range_of(subtask.index, op.parallelism, plan.max_parallelism);
             let old = state.subtasks.iter().filter(|old| match is_sink {
-                // Rows that are not published yet belong to the subtask that wrote them, or to the one that stands in
-                // for it.
+                // Unpublished rows belong to the subtask that wrote them or, after rescaling, to the subtask that replaces it.
                 true => !old.keyed.is_empty() && old.index % op.parallelism == subtask.index,
                 false => overlaps(&old.key_groups, &range),
             });
@@ -146,7 +145,7 @@ fn overlaps(a: &Range<u16>, b: &Range<u16>) -> bool {
     a.start < b.end && b.start < a.end
 }
 
-/// Whether all sources above an operator come to an end.
+/// Whether all sources upstream of an operator are bounded.
 fn comes_to_an_end(plan: &Plan, op: &Operator) -> bool {
     match &op.kind {
         OperatorKind::Source(source) => source.connector.is_bounded(),
@@ -162,16 +161,16 @@ struct Builder<'a> {
     wiring: Wiring,
     held: Arc<Held>,
     restored: HashMap<SubtaskId, Vec<Restored>>,
-    /// Operators whose state an older text has left.
+    /// Operators that inherit state from a previous revision of the job.
     heirs: Vec<Heir>,
     stores: Stores,
     memory_share: usize,
-    /// Completed checkpoints that the job keeps.
+    /// The number of completed checkpoints that the job retains.
     retained: usize,
     metered: Vec<Metered>,
-    /// Of subtasks whose connector is open and that have no counters yet.
+    /// Stall reasons of subtasks whose connector is open but whose metrics are not created yet.
     obstacles: HashMap<SubtaskId, Obstacles>,
-    /// Channels to other workers of the task that is being built.
+    /// The remote output channels of the task that is being built.
     outlets: Vec<Arc<Outlet>>,
 }
 
@@ -236,7 +235,7 @@ impl<'a> Builder<'a> {
             let (events, held, hidden) = (self.with.events.clone(), self.held.clone(), self.values.hidden());
             let name = self.plan.operator(root.operator).map_or("", |op| op.name.as_str());
             let thread = std::thread::Builder::new().name(format!("{name}/{}", root.index));
-            // What a task says is found in the job's log.
+            // The span routes the task's log lines to the job's log.
             let span = tracing::info_span!("task", job = %self.with.id.job, operator = name, subtask = root.index);
             let metrics = self.metered.iter().find(|of| of.subtask == root).map(|of| of.metrics.clone());
             let metrics = metrics.unwrap_or_else(OperatorMetrics::new);
@@ -250,13 +249,13 @@ impl<'a> Builder<'a> {
                 }))
                 .unwrap_or_else(|payload| Exit::Failed(root.operator, panicked(payload.as_ref())));
                 drop(held);
-                // An agent that is gone needs no events.
+                // Send errors are ignored: the agent has already stopped.
                 if let Exit::Failed(operator, mut error) = exit {
                     error.message = hidden.hide(&error.message);
                     let _ = events.blocking_send(TaskEvent::Failed { operator, error });
                 }
             };
-            // Those that run already leave with `started`.
+            // On error, dropping `started` cancels the tasks that are already running.
             thread.spawn(run).map_err(|e| {
                 (root.operator, Error::new(Code::Unavailable, format!("cannot start a thread for {name}: {e}")))
             })?;
@@ -275,7 +274,7 @@ impl<'a> Builder<'a> {
             let (gate, inputs) = self.wiring.take_gate(root);
             let (clock, events) = (self.with.clock.clone(), self.with.events.clone());
             let waits = comes_to_an_end(self.plan, op);
-            // The rows that all subtasks share have no part in event time.
+            // The broadcast input does not contribute to the watermark.
             let timeless = op.kind.shared_input();
             Task::Gated(Box::new(GatedTask { root: node, gate, inputs, timeless, waits, clock, events }))
         };
@@ -291,7 +290,7 @@ impl<'a> Builder<'a> {
         self.restored_state(id).map(|state| state.subtasks.iter().map(|s| s.blob.clone()).collect()).unwrap_or_default()
     }
 
-    /// Where the subtasks of a source go on.
+    /// The positions from which the subtasks of a source resume.
     fn positions(&self, id: OperatorId) -> Vec<Vec<u8>> {
         let mut blobs = self.blobs(id);
         if let Some(positions) = &self.with.config.bugs.skip_replay {
@@ -330,13 +329,13 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// For a subtask that has met none yet.
+    /// Creates an empty set of stall reasons for a subtask.
     fn no_obstacles(&self) -> Obstacles {
         Obstacles::new(self.with.clock.clone(), self.values.hidden())
     }
 
     fn meter(&mut self, op: &Operator, subtask: SubtaskId) -> Arc<OperatorMetrics> {
-        // One without a connector has its state, which is uploaded.
+        // A subtask without a connector can stall too, when its state is uploaded.
         let obstacles = self.obstacles.remove(&subtask).unwrap_or_else(|| self.no_obstacles());
         let metrics = OperatorMetrics::with(obstacles);
         let role = match &op.kind {
@@ -366,7 +365,7 @@ impl<'a> Builder<'a> {
         let mut positions = self.positions(op.id);
         let (mut parked, mut others) = (Parked::default(), Parked::default());
         for blob in &mut positions {
-            // One of them takes the rows that have waited.
+            // Subtask 0 takes over all parked rows from the checkpoint.
             let into = if subtask.index == 0 { &mut parked } else { &mut others };
             into.take(blob, &op.schema.to_arrow())?;
         }
@@ -403,10 +402,10 @@ impl<'a> Builder<'a> {
             let permit = self.command.restore.as_ref().map(|manifest| CommitPermit::for_recorded(manifest.epoch));
             let filled = self.values.sink(op.id, sink).map_err(named)?;
             let place = self.place(&sink.table, op, index);
-            // Its own columns: those that feed it may be called otherwise.
+            // Use the sink's own schema: the input columns may have other names.
             let mut schema = op.schema.clone();
             if sink.changelog {
-                // The last column is `_op`; a sink knows it as the row's kind.
+                // The last column is `_op`, which a sink receives as the row kind.
                 schema.fields.pop();
             }
             let enforcer = connector::Enforcer::of(&self.plan.config);
@@ -446,7 +445,7 @@ impl<'a> Builder<'a> {
                 let restored = self.inherited(op, subtask, &key_groups, restored).map_err(named)?;
                 store = self.stores.create(subtask, key_groups, restored).map_err(named)?;
             }
-            // A subtask that had come to its end left nothing.
+            // A subtask that had already finished has an empty blob.
             let blobs: Vec<Vec<u8>> = blobs.into_iter().filter(|blob| !blob.is_empty()).collect();
             operator.restore(store.as_mut(), &blobs).map_err(named)?;
             Body::Operator(operator)
@@ -457,7 +456,7 @@ impl<'a> Builder<'a> {
         Ok(node.keyed(op.kind.has_state()).restored(restored))
     }
 
-    /// State of an older text as the operator writes it.
+    /// Rewrites state inherited from a previous revision into this operator's format.
     fn inherited(
         &self,
         op: &Operator,
@@ -514,14 +513,14 @@ impl<'a> Builder<'a> {
     }
 }
 
-/// Operators' subtasks that will have a store here, for dividing the memory before they are built.
+/// Counts the stateful subtasks on this worker, so that memory can be divided before they are built.
 fn keyed_here(plan: &Plan, is_here: impl Fn(SubtaskId) -> bool) -> usize {
     let keyed = plan.operators.iter().filter(|op| op.kind.has_state());
     let subtasks = keyed.flat_map(|op| (0..op.parallelism).map(|index| SubtaskId { operator: op.id, index }));
     subtasks.filter(|subtask| is_here(*subtask)).count()
 }
 
-/// Of the worker's memory, what these slots of its own are worth.
+/// The share of the worker's memory for `slots` of its `of` slots.
 fn share(memory_bytes: u64, slots: u32, of: u32) -> u64 {
     let of = of.max(1);
     (u128::from(memory_bytes) * u128::from(slots.clamp(1, of)) / u128::from(of)) as u64

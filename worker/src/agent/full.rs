@@ -1,9 +1,10 @@
-//! What becomes of a site's job when its rows for the cloud find no room: told when it starts, because then it is too late.
+//! Describes at startup what a site's job will do when the disk buffer for its rows to the cloud is full. Once it is
+//! full, the notice would come too late.
 
 use ef_proto::connector::SinkConnector;
 use ef_proto::plan::{OperatorKind, Plan, Sink};
 
-/// None: what is written at the site goes on.
+/// Returns the notice to log. None if a full buffer does not block any sink at the site.
 pub fn told(plan: &Plan) -> Option<String> {
     let sinks = plan.operators.iter().filter_map(|op| match &op.kind {
         OperatorKind::Sink(sink) => Some(sink),
@@ -14,8 +15,8 @@ pub fn told(plan: &Plan) -> Option<String> {
     let waits = |sink: &&&Sink| matches!(&sink.connector, SinkConnector::Bridge(bridge) if !bridge.drops_oldest);
     let (up, here) = (up.iter().find(waits)?, here.first()?);
     Some(format!(
-        "when there is no room for more rows of `{}`, the job waits, with table `{}`; 'offline.on-full' = 'drop-oldest' lets it \
-         go on",
+        "when the disk has no space for more rows of `{}`, the job waits, including table `{}`; \
+         'offline.on-full' = 'drop-oldest' lets it continue",
         up.table, here.table
     ))
 }
@@ -27,7 +28,7 @@ mod tests {
     use ef_proto::connector::BridgeSink;
 
     #[test]
-    fn table_at_the_site_waits_with_rows_for_the_cloud_unless_these_are_dropped() {
+    fn full_buffer_blocks_site_table_unless_oldest_rows_are_dropped() {
         let mut plan = testing::plan(SinkConnector::Blackhole);
         assert_eq!(told(&plan), None, "nothing goes up");
         let bridge = |drops_oldest| {

@@ -1,5 +1,5 @@
-//! A worker's data directory: one process holds it; it keeps the worker's id and the highest term the worker has seen,
-//! and has room for live databases that is wiped at every start.
+//! A worker's data directory, locked by one process. It stores the worker's id and the highest term the worker has
+//! seen, and has a work directory for live databases that is wiped at every start.
 
 use crate::error::{Code, Context, Error, Result};
 use crate::room::Room;
@@ -12,20 +12,20 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug)]
 pub struct Home {
-    /// None: the worker's id and term are gone with its process.
+    /// None if the worker's id and term are not persisted.
     directory: Option<PathBuf>,
-    /// For the work directories of deployments.
+    /// The parent of the deployments' work directories.
     pub work: PathBuf,
-    /// Where connectors keep what outlives deployments and this process; made by whoever needs it.
+    /// Directory for connector data that outlives deployments and this process. Created on first use.
     pub durable: Option<PathBuf>,
-    /// On the disk that both are on.
+    /// The budget of the disk that holds both `work` and `durable`.
     pub room: Room,
-    /// Held as long as the process lives.
+    /// The directory lock, held for the lifetime of the process.
     _lock: Option<Lock>,
 }
 
 impl Home {
-    /// Opens the directory, makes it if need be, and empties `work/`.
+    /// Opens the directory, creating it if needed, and empties `work/`.
     pub fn open(directory: &Path) -> Result<Home> {
         let shown = directory.display();
         let failed = || format!("cannot use the data directory `{shown}`");
@@ -49,18 +49,18 @@ impl Home {
         Ok(Home { directory: Some(directory.to_path_buf()), work, durable, room, _lock: Some(lock) })
     }
 
-    /// For a worker that lives as long as its coordinator, in directories that the process has to itself.
+    /// For an embedded worker that lives only as long as its coordinator. No other process may use the directories.
     pub fn passing(work: PathBuf, durable: Option<PathBuf>) -> Home {
         let room = Room::on(&work, None);
         Home { directory: None, work, durable, room, _lock: None }
     }
 
-    /// The id of the worker that lives here, made at its first start.
+    /// Returns the worker's id, which is generated at its first start.
     pub fn id(&self) -> Result<WorkerId> {
         self.id_or(None)
     }
 
-    /// The same, with a proposal for the first start.
+    /// Like `id`, but uses `proposed` if no id is stored yet.
     pub fn id_or(&self, proposed: Option<String>) -> Result<WorkerId> {
         if let Some(id) = self.read("id")? {
             check_id(&id).map_err(|e| Error::corrupt(format!("the file `id` of the data directory: {e}")))?;
@@ -72,7 +72,7 @@ impl Home {
         Ok(WorkerId(id))
     }
 
-    /// The highest term that was kept; 0 before the first.
+    /// The highest stored term, or 0 if none is stored.
     pub fn term(&self) -> Result<u64> {
         let Some(text) = self.read("term")? else { return Ok(0) };
         text.parse().map_err(|_| {
@@ -82,12 +82,12 @@ impl Home {
         })
     }
 
-    /// When this returns, the term survives a crash and a power cut.
+    /// Stores the term durably: on return it survives a crash and a power loss.
     pub fn keep_term(&self, term: u64) -> Result<()> {
         self.write("term", &term.to_string())
     }
 
-    /// Without white space around it; None: there is no such file.
+    /// Returns the file's trimmed contents, or None if it does not exist.
     fn read(&self, name: &str) -> Result<Option<String>> {
         let Some(directory) = &self.directory else { return Ok(None) };
         let path = directory.join(name);
@@ -98,7 +98,7 @@ impl Home {
         }
     }
 
-    /// Either the old text is there or the new one, whatever happens meanwhile.
+    /// Replaces the file's contents atomically and durably.
     fn write(&self, name: &str, text: &str) -> Result<()> {
         let Some(directory) = &self.directory else { return Ok(()) };
         let path = directory.join(name);
@@ -114,16 +114,16 @@ impl Home {
     }
 }
 
-/// Of this process alone.
+/// Returns a random number that differs for each process.
 pub fn nonce() -> u64 {
     RandomState::new().hash_one(std::process::id())
 }
 
-/// An id goes into messages, paths and tables.
+/// Checks that an id is safe to use in messages, paths and tables.
 pub fn check_id(id: &str) -> std::result::Result<(), String> {
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if id.is_empty() || id.len() > 128 || !id.chars().all(fits) {
-        return Err(format!("`{id}` is no worker id: up to 128 letters, digits, `-`, `_` and `.` are accepted"));
+        return Err(format!("`{id}` is not a worker id: up to 128 letters, digits, `-`, `_` and `.` are accepted"));
     }
     Ok(())
 }
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn id_and_term_survive_and_work_does_not() {
+    fn id_and_term_survive_restart_and_work_directory_is_wiped() {
         let scratch = tempfile::tempdir().expect("a directory");
         let directory = scratch.path().join("not/there/yet");
         let home = Home::open(&directory).expect("opens");
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_term_is_not_taken_for_the_first() {
+    fn damaged_term_file_is_an_error() {
         let scratch = tempfile::tempdir().expect("a directory");
         let home = Home::open(scratch.path()).expect("opens");
         std::fs::write(scratch.path().join("term"), "4x").expect("writable");

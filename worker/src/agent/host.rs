@@ -1,8 +1,8 @@
-//! The worker's loop: carries orders from the link to the session, the session's actions to the agents, and the agents'
-//! events back. The rules are the session's; here is what they need of the world: the stream, the disk, the clock.
+//! The worker's main loop: passes commands from the link to the session, the session's actions to the agents, and the
+//! agents' events back. The session holds the rules; this module does their I/O: stream, disk and clock.
 //!
-//! No queue waits for another: an agent that takes no command is given up, and reports leave the session's state only
-//! when the stream has room for them.
+//! No queue blocks on another: an agent whose mailbox is full is dropped, and reports are taken from the session only
+//! when the stream has capacity for them.
 
 #[cfg(test)]
 mod tests;
@@ -34,50 +34,50 @@ use std::time::Duration;
 use tokio::sync::mpsc::{self, OwnedPermit};
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// Events of all agents that may wait. Each agent has a mailbox of its own behind it.
+/// Capacity of the event queue shared by all agents. Each agent also has its own mailbox.
 const EVENTS: usize = 1024;
 
-/// How long the tasks have when the process is told to end, and how long the last words may take.
+/// How long tasks get to stop on shutdown, and how long sending the final reports may take.
 const LEAVE: Duration = Duration::from_millis(session::LEAVE_MS);
 const GOODBYE: Duration = Duration::from_millis(300);
 
-/// However often a coordinator wants a heartbeat, it costs something here.
+/// Lower bound on the heartbeat interval that a coordinator may request, because heartbeats cost CPU time.
 const HEARTBEAT_MIN_MS: u64 = 50;
 
-/// The sampled rows of all tables in one heartbeat. One table gets no more than if there were so many.
+/// Size limit for the sampled rows of all tables in one heartbeat. It is divided by at least `SAMPLES_USUAL` tables.
 const SAMPLE_BYTES_MAX: usize = 1 << 20;
 const SAMPLES_USUAL: usize = 8;
 
-/// Troubles with the coordinator are told once until it is back: this many different ones.
+/// Each distinct connection error is logged once until the coordinator is back. At most this many are remembered.
 const TROUBLES: usize = 64;
 
-/// What a worker is.
+/// A worker's identity and resources, from which its main loop is started.
 pub struct Host {
     pub home: Home,
-    /// Without term and deployments.
+    /// The worker's `Hello` message; term and deployments are filled in later.
     pub identity: Hello,
     pub coordinator: Coordinator,
     pub clock: Arc<Clock>,
-    /// The same time, for the tasks.
+    /// The tasks' view of `clock`.
     pub task_clock: task::Clock,
     pub logs: Logs,
     /// Listens at the identity's data address. None: there are no other workers.
     pub exchange: Option<Arc<Exchange>>,
     pub secrets: Secrets,
     pub bridges: Bridges,
-    /// Checkpoints outlive this process.
+    /// Whether checkpoints outlive this process.
     pub resumable: bool,
-    /// For a process that shows counters itself.
+    /// Receives the tasks' metrics if this process displays them itself.
     pub seen: Option<Seen>,
     pub bugs: Bugs,
 }
 
-/// Counters of the tasks that run here or ran last, by job and region.
+/// Metrics of the running or most recent tasks on this worker, by job and region.
 pub type Seen = Arc<Mutex<BTreeMap<(JobId, u32), Arc<Mutex<Vec<Metered>>>>>>;
 
 impl Host {
-    /// Runs until `shutdown`; `ready` is called after the first Welcome. Answers with the number of deployments whose
-    /// tasks have not left.
+    /// Runs until `shutdown`, calling `ready` after the first `Welcome`. Returns the number of deployments whose tasks
+    /// did not stop in time.
     pub async fn run(
         mut self,
         ready: &mut (dyn FnMut() + Send),
@@ -110,7 +110,7 @@ impl Host {
     }
 }
 
-/// Deletes what connectors keep for these jobs. Ends when that is done: the next order may start a job of the same id.
+/// Deletes the connector data of these jobs and waits for that to finish: the next command may start a job with the same id.
 async fn delete_jobs(durable: Option<PathBuf>, jobs: Vec<String>) {
     let Some(durable) = durable else { return };
     let delete = move || {
@@ -124,7 +124,7 @@ async fn delete_jobs(durable: Option<PathBuf>, jobs: Vec<String>) {
         }
     };
     if let Err(error) = tokio::task::spawn_blocking(delete).await {
-        tracing::error!(%error, "cancelled jobs stay on the disk");
+        tracing::error!(%error, "the data of cancelled jobs could not be deleted");
     }
 }
 
@@ -138,7 +138,7 @@ async fn at(instant: Option<Instant>) {
 type Reports = mpsc::Sender<Report>;
 type Room = OwnedPermit<Report>;
 
-/// Room for one report in the stream; None: the stream is closed. For ever, if there is nothing to say.
+/// Reserves capacity for one report in the stream; None if the stream is closed. Never resolves if `reports` is None.
 async fn room(reports: Option<Reports>) -> Option<Room> {
     match reports {
         Some(reports) => reports.reserve_owned().await.ok(),
@@ -146,33 +146,33 @@ async fn room(reports: Option<Reports>) -> Option<Room> {
     }
 }
 
-/// An agent that has not been dropped.
+/// The host's handle to a running agent.
 struct Running {
-    /// Tells it from an earlier one of the same deployment.
+    /// Distinguishes this agent from an earlier agent of the same deployment.
     number: u64,
     commands: mpsc::Sender<Command>,
     metered: Arc<Mutex<Vec<Metered>>>,
 }
 
-/// Of the agent of this number. None: it has ended.
+/// An event from the agent with this number. None means that the agent has ended.
 type AgentEvent = (u64, DeploymentId, Option<rpc::Event>);
 
 struct Run<'a> {
     home: Arc<Home>,
-    /// What each agent is given.
+    /// The resources that each agent gets.
     means: Means,
     clock: Arc<Clock>,
     logs: Logs,
     session: Session,
     agents: BTreeMap<DeploymentId, Running>,
-    /// Agents started so far.
+    /// The number of agents started so far.
     started: u64,
     events: mpsc::Sender<AgentEvent>,
     line: Option<Line>,
-    /// We closed the stream ourselves, and said why.
+    /// Whether this worker closed the stream itself and already logged the reason.
     hung_up: bool,
     heartbeat: Duration,
-    /// None before the Welcome.
+    /// When the next heartbeat is due. None before the `Welcome`.
     heartbeat_at: Option<Instant>,
     /// CPU seconds, and when they were read.
     used: (f64, u64),
@@ -220,7 +220,7 @@ impl<'a> Run<'a> {
         (run, host.coordinator)
     }
 
-    /// Steps the session and executes what it says, in order.
+    /// Steps the session and executes its actions in order.
     async fn step(&mut self, event: session::Event) {
         let mut actions = VecDeque::from(self.session.step(event, self.clock.steady_ms()));
         while let Some(action) = actions.pop_front() {
@@ -270,7 +270,7 @@ impl<'a> Run<'a> {
         match kept {
             Ok(()) => session::Event::TermKept,
             Err(error) => {
-                self.trouble(format!("the coordinator's term {term} cannot be kept: {error}"));
+                self.trouble(format!("the coordinator's term {term} cannot be stored: {error}"));
                 self.hang_up()
             }
         }
@@ -278,7 +278,7 @@ impl<'a> Run<'a> {
 
     fn welcomed(&mut self, heartbeat_interval_ms: u64) {
         if self.heartbeat_at.is_none() {
-            tracing::info!("the coordinator has taken this worker");
+            tracing::info!("the coordinator has accepted this worker");
         }
         self.troubles.clear();
         self.heartbeat = Duration::from_millis(heartbeat_interval_ms.max(HEARTBEAT_MIN_MS));
@@ -291,13 +291,13 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Says what keeps us from the coordinator, once.
+    /// Logs a connection error, unless it was already logged.
     fn trouble(&mut self, what: String) {
         if self.troubles.len() >= TROUBLES {
             self.troubles.clear();
         }
         if !self.troubles.contains(&what) {
-            tracing::warn!("{what}; dialling on");
+            tracing::warn!("{what}; retrying");
             self.troubles.insert(what);
         }
     }
@@ -322,7 +322,7 @@ impl<'a> Run<'a> {
             }
             link::Event::Order(order) => self.step(session::Event::Order(order)).await,
             link::Event::Renewed => {
-                tracing::info!("the session with the coordinator begins anew, with the new certificate");
+                tracing::info!("restarting the session with the coordinator to use the new certificate");
                 let event = self.disconnected();
                 self.step(event).await;
             }
@@ -338,7 +338,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Where to, if something is to be said and there is a stream.
+    /// Returns the stream's sender if reports are pending and the stream is open.
     fn waiting_reports(&self) -> Option<Reports> {
         self.line.as_ref().filter(|_| self.session.has_reports()).map(|line| line.reports.clone())
     }
@@ -350,7 +350,7 @@ impl<'a> Run<'a> {
                     room.send(report);
                 }
             }
-            // The link will say why.
+            // The stream is closed; the link will report the reason.
             None => {
                 self.line = None;
                 self.step(session::Event::Disconnected).await;
@@ -373,8 +373,8 @@ impl<'a> Run<'a> {
         self.step(session::Event::Tick).await;
     }
 
-    /// A stream without room gets no heartbeat now, and one with newer numbers later. Before the Welcome there is none: the
-    /// first word on a stream is the Hello.
+    /// Sends a heartbeat, unless the stream is full: the next one has newer metrics anyway. None is sent before the
+    /// `Welcome`, because the first message on a stream must be the `Hello`.
     fn heartbeat(&mut self) {
         if self.heartbeat_at.is_none() {
             return;
@@ -400,7 +400,7 @@ impl<'a> Run<'a> {
             lock(&agent.metered).iter().map(|of| SubtaskLoad { sample: sample(of), ..of.load(id) }).collect::<Vec<_>>()
         });
         Load {
-            // Seconds to thousandths of a core: a million over the milliseconds that have passed.
+            // Convert CPU seconds to millicores: multiply by a million and divide by the elapsed milliseconds.
             cpu_millis: ((now.0 - then.0).max(0.0) * 1e6 / elapsed_ms) as u32,
             resident_bytes: resources::resident_bytes(),
             subtasks: subtasks.collect(),
@@ -420,7 +420,7 @@ impl<'a> Run<'a> {
                     return;
                 }
             }
-            // The host may have gone; then nobody waits for this.
+            // Send errors are ignored: the host has already stopped.
             let _ = events.send((number, of, None)).await;
         });
         let (commands, metered) = (agent.commands, agent.metered);
@@ -437,27 +437,27 @@ impl<'a> Run<'a> {
         if agent.commands.try_send(command).is_ok() {
             return None;
         }
-        // Its mailbox is far larger than what is ever under way: it does not take anything any more.
-        tracing::error!(job = %id.job, "the agent of {id} takes no commands");
+        // The mailbox is far larger than the number of commands ever in flight, so the agent must be stuck or gone.
+        tracing::error!(job = %id.job, "the agent of {id} does not accept commands");
         self.drop_agent(&id);
         Some(session::Event::AgentLost(id))
     }
 
     fn drop_agent(&mut self, id: &DeploymentId) {
-        // None: it was lost, and dropped then.
+        // The agent is absent if it was lost and therefore already dropped.
         if self.agents.contains_key(id) {
-            // Its last figures: a job may be shorter than the time between two heartbeats.
+            // Send the final metrics now: the job may end before the next heartbeat.
             self.heartbeat();
             self.agents.remove(id);
-            tracing::info!(job = %id.job, region = id.region, incarnation = %id.incarnation, "a deployment has gone");
+            tracing::info!(job = %id.job, region = id.region, incarnation = %id.incarnation, "a deployment has ended");
         }
     }
 
     async fn agent(&mut self, (number, deployment, event): AgentEvent) {
         if self.agents.get(&deployment).is_none_or(|agent| agent.number != number) {
-            return; // the last words of one that was dropped
+            return; // a late event from a dropped agent
         }
-        // A process that shows counters tells its failures, too.
+        // A process that displays the metrics itself also reports the failures itself.
         if let Some(rpc::Event::Failed { error, .. }) = &event
             && self.seen.is_none()
         {
@@ -470,7 +470,7 @@ impl<'a> Run<'a> {
         .await;
     }
 
-    /// Says what is still to be said, and closes the stream from our side.
+    /// Sends the pending reports and closes the worker's side of the stream.
     async fn goodbye(mut self, link: &mut mpsc::Receiver<link::Event>) {
         let Some(Line { reports, hangup, .. }) = self.line.take() else { return };
         let words = async {
@@ -480,14 +480,14 @@ impl<'a> Run<'a> {
                 }
             }
             drop(reports);
-            // The coordinator closes its side when it has heard everything.
+            // The coordinator closes its side once it has received all reports.
             while let Some(event) = link.recv().await {
                 if matches!(event, link::Event::Down { .. } | link::Event::Renewed) {
                     return;
                 }
             }
         };
-        // Whoever does not listen will miss our heartbeats.
+        // On timeout, the coordinator detects the shutdown by the missing heartbeats.
         let _ = timeout(GOODBYE, words).await;
         drop(hangup);
     }

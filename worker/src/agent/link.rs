@@ -1,9 +1,10 @@
-//! The way to the coordinator: dials its addresses in turn, for ever, and carries one session stream at a time. Knows no
-//! rules: whoever holds the other end says what goes out. A coordinator in the same process gets channels instead. When
-//! the worker's certificate is replaced, the session begins anew over a connection that has the new one.
+//! The connection to the coordinator: tries its addresses in turn, indefinitely, and carries one session stream at a
+//! time. It holds no protocol rules: the host decides what is sent. A coordinator in the same process is reached
+//! through channels instead. When the worker's certificate is replaced, the session restarts on a connection with the
+//! new one.
 //!
-//! A connection whose other side has stopped answering is given up within seconds (HTTP/2 keepalive); between attempts
-//! it waits longer each round, from 50 ms to 2 s, until a coordinator has welcomed the worker.
+//! A connection whose peer stops responding is closed within seconds (HTTP/2 keepalive). The backoff between attempts
+//! grows each round, from 50 ms to 2 s, until a coordinator has welcomed the worker.
 
 use crate::error::causes;
 use ef_proto::error::{Code, Error};
@@ -26,72 +27,75 @@ use tonic::Status;
 use tonic::transport::Endpoint;
 
 const CONNECT: Duration = Duration::from_secs(2);
-/// On a link that is full of rows the answer may take seconds. Together just below the coordinator's default heartbeat
-/// timeout, after which the worker counts as lost in any case.
+/// On a link saturated with rows, the keepalive response may take seconds. Interval plus timeout are just below the
+/// coordinator's default heartbeat timeout, after which the worker counts as lost anyway.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(2);
 const KEEPALIVE_ANSWER: Duration = Duration::from_secs(7);
 
-/// From the Hello to the first order. Longer than a coordinator needs to find out that it does not lead.
+/// Timeout from the `Hello` to the first command. Longer than a coordinator needs to find out that it is not the leader.
 const WELCOME: Duration = Duration::from_secs(10);
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// Reports on their way into the stream. What waits for room waits in the session's state.
+/// Capacity of the report queue. Reports that do not fit wait in the session's state.
 const REPORTS: usize = 32;
 
-/// Orders that the host has not taken yet.
+/// Capacity of the queue of commands for the host.
 const ORDERS: usize = 32;
 
-/// The leader never waits for a worker: more orders than ever belong to the deployments of one.
+/// Capacity of the in-process command queue. The leader never waits for a worker, so this exceeds what one worker's
+/// deployments ever need.
 const ORDERS_HERE: usize = 1024;
 
-/// A deployment brings a plan and the manifest that it is restored from.
+/// Size limit of a command. A deploy command contains a plan and the manifest to restore from.
 const ORDER_BYTES_MAX: usize = 256 << 20;
 
-/// Where the coordinator is.
+/// How the worker reaches the coordinator.
 pub enum Coordinator {
-    /// At these URLs, which have been checked.
+    /// At these validated URLs, without TLS.
     At(Vec<String>),
-    /// The same over TLS, as this member of the cluster.
+    /// At these URLs over TLS, authenticated as this cluster member.
     Known(Vec<String>, Member),
-    /// In this process, which takes each new session here.
+    /// In this process; each new session is sent to this channel.
     Here(mpsc::Sender<Connection>),
 }
 
 /// The coordinator's end of a session in one process. Dropping `orders` ends it.
 pub struct Connection {
-    /// The first one is a Hello.
+    /// The worker's reports, starting with a `Hello`.
     pub reports: mpsc::Receiver<Report>,
     pub orders: mpsc::Sender<Order>,
 }
 
 pub(super) enum Event {
-    /// The first report must be a Hello.
+    /// A stream was opened. The first report on it must be a `Hello`.
     Open(Line),
     Order(Order),
-    /// The stream was closed here, to be opened with a new certificate.
+    /// The worker closed the stream to reopen it with a new certificate.
     Renewed,
-    /// The stream is no more, or could not be opened.
+    /// The stream has ended or could not be opened.
     Down {
         url: String,
         reason: String,
     },
 }
 
-/// One stream's sending end. Hangs up when dropped.
+/// The sending end of a session stream. Dropping it closes the stream.
 pub(super) struct Line {
     pub reports: mpsc::Sender<Report>,
-    /// The coordinator at the other end has taken us: should it go, there is no need to be patient.
+    /// Set once the coordinator has accepted this worker. The reconnect backoff is then reset.
     pub welcomed: Arc<AtomicBool>,
     pub hangup: oneshot::Sender<()>,
 }
 
-/// Starts to dial. It ends when the receiver is dropped.
+/// Starts connecting in the background, until the receiver is dropped.
 pub(super) fn dial(coordinator: Coordinator, seed: u64) -> mpsc::Receiver<Event> {
     let (events, receiver) = mpsc::channel(ORDERS);
     match coordinator {
-        Coordinator::At(_) | Coordinator::Known(..) if !CLUSTER => unreachable!("a program has its own coordinator"),
+        Coordinator::At(_) | Coordinator::Known(..) if !CLUSTER => {
+            unreachable!("a standalone binary has its own coordinator")
+        }
         Coordinator::At(urls) => drop(tokio::spawn(run(urls, None, SmallRng::seed_from_u64(seed), events))),
         Coordinator::Known(urls, member) => {
             drop(tokio::spawn(run(urls, Some(member), SmallRng::seed_from_u64(seed), events)));
@@ -101,7 +105,7 @@ pub(super) fn dial(coordinator: Coordinator, seed: u64) -> mpsc::Receiver<Event>
     receiver
 }
 
-/// Sessions with the coordinator of this process, until one of both is gone.
+/// Runs sessions with the in-process coordinator until the host or the coordinator stops.
 async fn here(connections: mpsc::Sender<Connection>, events: mpsc::Sender<Event>) {
     loop {
         let (reports, reports_rx) = mpsc::channel(REPORTS);
@@ -149,7 +153,7 @@ async fn run(urls: Vec<String>, member: Option<Member>, mut random: SmallRng, ev
             backoff = Backoff::default();
         }
         let pause = backoff.next(urls.len());
-        // Many workers lose their coordinator at once; they need not all come back at once.
+        // Add jitter: many workers lose their coordinator at once and should not all reconnect at once.
         tokio::time::sleep(pause.mul_f64(random.random_range(0.5..=1.0))).await;
     }
 }
@@ -174,7 +178,7 @@ async fn session(
     welcomed: &Arc<AtomicBool>,
 ) -> Result<(), End> {
     let broken = |e: tonic::transport::Error| End::Broken(causes(&e));
-    // Before the certificate is taken, so that no replacement is missed.
+    // Subscribe before reading the certificate, so that no replacement is missed.
     let mut changes = member.map(|member| member.current().changes());
     let endpoint = Endpoint::from_shared(url.to_string()).map_err(broken)?;
     let endpoint = endpoint
@@ -188,7 +192,7 @@ async fn session(
     let (hangup, mut hung_up) = oneshot::channel();
     let line = Line { reports, welcomed: welcomed.clone(), hangup };
     events.send(Event::Open(line)).await.map_err(|_| End::HostGone)?;
-    let silent = |_| End::Broken(format!("it said nothing for {} s", WELCOME.as_secs()));
+    let silent = |_| End::Broken(format!("the coordinator did not respond for {} s", WELCOME.as_secs()));
     tokio::select! {
         _ = &mut hung_up => Ok(()),
         () = replaced(&mut changes) => Err(End::Renewed),
@@ -197,7 +201,7 @@ async fn session(
             if let Some(member) = member {
                 match &opened {
                     Ok(answer) => member.was_answered(answer.metadata().get(ROOT_KEY).and_then(|root| root.to_str().ok())),
-                    // A status with a source was made here: the connection broke when the other side had seen the certificate.
+                    // A status with a source is a local error: the connection broke after the peer had seen the certificate.
                     Err(status) if std::error::Error::source(status).is_some() => member.was_refused(),
                     Err(_) => {}
                 }
@@ -207,7 +211,7 @@ async fn session(
                 Err(status) => {
                     let error = Error::from_status(&status);
                     if error.code == Code::Denied {
-                        // As the leader would say it.
+                        // Report it like a refusal from the leader.
                         let refused = Order { term: 0, body: OrderBody::Refused(error.clone()) };
                         events.send(Event::Order(refused)).await.map_err(|_| End::HostGone)?;
                     }
@@ -217,7 +221,7 @@ async fn session(
             let mut first = timeout(WELCOME, orders.message()).await.map_err(silent)??;
             while let Some(order) = first {
                 let order = Order::try_from(order).map_err(|fault| {
-                    End::Broken(format!("it said what this worker does not understand: {fault}"))
+                    End::Broken(format!("the coordinator sent a message that this worker does not understand: {fault}"))
                 })?;
                 events.send(Event::Order(order)).await.map_err(|_| End::HostGone)?;
                 first = orders.message().await?;

@@ -1,7 +1,7 @@
-//! The last log lines of this process, for the coordinator: warnings and errors always, information where it is of a
-//! job. A tracing layer puts them in, the heartbeat takes them out.
+//! Buffers this process's recent log lines for the coordinator: all warnings and errors, and info lines that belong to
+//! a job. A tracing layer adds them and the heartbeat drains them.
 //!
-//! Bounded by lines and bytes: while nobody takes them the oldest go, and are counted.
+//! The buffer is bounded in lines and bytes: on overflow the oldest lines are dropped and counted.
 
 use crate::clock::Clock;
 use crate::connector::sync::lock;
@@ -16,10 +16,10 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 use tracing_subscriber::registry::LookupSpan;
 
-/// A few minutes of a worker in trouble, and far less than a message may be.
+/// Enough for a few minutes of a failing worker, and far below the message size limit.
 const LINES_MAX: usize = 1_000;
 const BYTES_MAX: usize = 256 << 10;
-/// A longer message is cut.
+/// Longer log messages are truncated.
 const LINE_BYTES_MAX: usize = 4 << 10;
 
 #[derive(Default)]
@@ -45,7 +45,7 @@ fn bytes(line: &LogLine) -> usize {
     line.message.len() + line.job.as_ref().map_or(0, String::len) + line.level.len() + size_of::<LogLine>()
 }
 
-/// A tracing layer; its clones share the lines.
+/// A tracing layer that buffers log lines for the coordinator. Clones share the buffer.
 #[derive(Clone)]
 pub struct Logs {
     clock: Arc<Clock>,
@@ -57,7 +57,7 @@ impl Logs {
         Logs { clock, buffer: Arc::default() }
     }
 
-    /// What has gathered since the last call, and how many lines were lost meanwhile. None: nothing.
+    /// Returns the lines logged since the last call and the number of lines dropped. None if there are neither.
     pub fn take(&self) -> Option<(Vec<LogLine>, u64)> {
         let mut buffer = lock(&self.buffer);
         let Buffer { lines, lost, .. } = std::mem::take(&mut *buffer);
@@ -65,7 +65,7 @@ impl Logs {
     }
 }
 
-/// The job that a span is about.
+/// The job that a span belongs to.
 struct JobOf(String);
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Logs {
@@ -97,7 +97,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Logs {
     }
 }
 
-/// The message, then the other fields as `key=value`.
+/// Formats a log event: the message, then the other fields as `key=value`.
 #[derive(Default)]
 struct Text {
     job: Option<String>,
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_a_job_carry_its_name_and_others_are_kept_if_they_warn() {
+    fn job_lines_carry_the_job_name_and_other_lines_are_kept_from_warn_level() {
         let (lines, lost) = logged(|| {
             tracing::info!("of nobody");
             tracing::warn!(code = 7, "of the worker");
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn oldest_lines_go_and_are_counted() {
+    fn oldest_lines_are_dropped_and_counted() {
         let (lines, lost) = logged(|| (0..LINES_MAX + 5).for_each(|n| tracing::warn!("{n}")));
         assert_eq!((lines.len(), lost), (LINES_MAX, 5));
         assert_eq!(lines[0].message, "5");

@@ -1,6 +1,7 @@
-//! The mailbox between the coordinator and this worker's tasks. An agent (`run`) deploys, carries checkpoint messages
-//! both ways, uploads snapshots, cancels; it holds no rules: tasks align, the coordinator decides. In a cluster one
-//! host (`host`) keeps the agents of a worker, by the rules of its session with the coordinator (`session`).
+//! Connects the coordinator to this worker's tasks. An agent (`run`) deploys and cancels tasks, forwards checkpoint
+//! messages in both directions and uploads snapshots. It holds no rules: tasks align barriers and the coordinator
+//! decides. In a cluster, one host (`host`) manages a worker's agents as its session with the coordinator (`session`)
+//! directs.
 
 mod deploy;
 mod full;
@@ -18,7 +19,7 @@ mod testing;
 mod values;
 mod wiring;
 
-/// The session's rules, for the simulator.
+/// The session state machine, exported for the simulator.
 pub mod rules {
     pub use super::session::{Action, Event, LEAVE_MS, Session};
 }

@@ -1,5 +1,5 @@
-//! What a deployment does with the registry: it loads the generation that it starts with and those that the leader prepares, and
-//! builds the operators that follow them.
+//! A deployment's use of the model registry: loads the initial generation of models and those that the leader prepares
+//! later, and builds the operators that use them.
 
 use crate::error::{Code, Error, Result};
 use crate::metrics::Reporter;
@@ -18,22 +18,22 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub(super) struct Models {
     registry: Registry,
-    /// Those with a reference and with a subtask here.
+    /// The operators that reference a registry model and have a subtask on this worker.
     operators: Arc<[(OperatorId, OperatorKind)]>,
     offered: Offered,
 }
 
-/// Boxed, so that a build without the feature `learning` has none of it.
+/// Boxed, so that a build without the `learning` feature contains none of the loading code.
 type Loading<T> = Pin<Box<dyn Future<Output = Result<T>> + Send>>;
 
 impl Models {
-    /// Opens the registry and loads the versions to start with.
+    /// Opens the registry and loads the initial model versions.
     pub fn start(command: &Deploy, plan: &Plan, is_here: impl Fn(SubtaskId) -> bool) -> Loading<Models> {
         let runs_here =
             |op: &&plan::Operator| (0..op.parallelism).any(|index| is_here(SubtaskId { operator: op.id, index }));
         let operators = plan.operators.iter().filter(|op| op.kind.about().reference().is_some()).filter(runs_here);
         let operators = operators.map(|op| (op.id, op.kind.clone())).collect();
-        // A job's options are for the store of its checkpoints, which the registry need not be in.
+        // The job's options configure its checkpoint store; they apply only if the registry is in that store.
         let options = match command.registry.starts_with(&command.state) {
             true => Options::parse(&plan.config),
             false => Ok(Options::default()),
@@ -56,7 +56,7 @@ impl Models {
         self.offered.offer(generation);
     }
 
-    /// Creates the subtask of an operator that uses the registry. `switches_at_once`: a bug for the tests to find.
+    /// Creates the subtask of an operator that uses the registry. `switches_at_once` injects a bug for the tests to find.
     pub fn operator(
         &self,
         (plan, job): (&Plan, &JobId),

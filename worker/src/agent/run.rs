@@ -1,8 +1,8 @@
-//! The agent's loop, one for each deployment: commands in, task events in; control messages, uploads and coordinator
-//! events out.
+//! The agent's loop, one per deployment. It receives commands and task events, and produces control messages, uploads
+//! and events for the coordinator.
 //!
-//! A deployment that is told to leave does so at any time, also while its state is being restored. `Stopped` is said
-//! once nobody is left who could do anything in its name: no thread of a task, and none that still builds them.
+//! A deployment can be cancelled at any time, even while its state is being restored. `Stopped` is reported once
+//! nothing can act for the deployment any more: no task thread and no thread that is still building tasks.
 
 #[cfg(test)]
 mod tests;
@@ -34,23 +34,23 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinHandle};
 use tracing::Instrument;
 
-/// Commands and events that may wait. Each is small; the tasks' data does not pass here.
+/// Capacity of the command and event queues. The messages are small; rows do not pass through here.
 const MAILBOX: usize = 1024;
 
-/// The coordinator's end.
+/// The coordinator-facing channels of an agent.
 pub struct AgentHandle {
     pub commands: mpsc::Sender<Command>,
     pub events: mpsc::Receiver<Event>,
-    /// The deployed job's counters; empty until it is deployed.
+    /// The deployed job's metrics; empty until it is deployed.
     pub metered: Arc<Mutex<Vec<Metered>>>,
 }
 
-/// What an agent works with.
+/// The configuration and shared resources that an agent needs.
 #[derive(Clone)]
 pub struct Means {
     pub config: WorkerConfig,
     pub clock: Clock,
-    /// The way to other workers, which all deployments share; None: there are none.
+    /// The network exchange with other workers, shared by all deployments. None if there are no other workers.
     pub exchange: Option<Arc<Exchange>>,
     pub bridges: Bridges,
 }
@@ -59,16 +59,15 @@ pub struct Agent {
     id: DeploymentId,
     means: Means,
     events: mpsc::Sender<Event>,
-    /// For the deployment, and through it for its tasks: once it has been given away, the channel closes when the last
-    /// of them has gone.
+    /// The sender for task events. It is moved to the deployment's tasks, so the channel closes when the last task has exited.
     tasks: Option<mpsc::Sender<TaskEvent>>,
     metered: Arc<Mutex<Vec<Metered>>>,
-    /// See `Place::last`.
+    /// Set if the job will not resume after this deployment; see `Place::last`.
     last: Arc<AtomicBool>,
     stage: Stage,
     /// The generation of models that is being loaded.
     preparing: Option<Preparing>,
-    /// A failure has been reported, or the deployment was cancelled: what follows is fallout.
+    /// A failure has been reported or the deployment was cancelled, so later errors are only consequences.
     leaving: bool,
 }
 
@@ -80,10 +79,10 @@ enum Stage {
     Starting(JoinHandle<std::result::Result<Deployed, Failed>>),
     Deployed {
         job: Deployed,
-        /// Under way; one for every subtask of a checkpoint at most.
+        /// In-flight uploads; at most one per subtask and checkpoint.
         uploads: Vec<(Epoch, AbortHandle)>,
     },
-    /// Nothing is deployed any more, or never came to be.
+    /// The deployment has ended or never started.
     Gone,
 }
 
@@ -117,7 +116,7 @@ impl Agent {
             let out = tokio::select! {
                 command = commands.recv() => match command {
                     Some(command) => self.command(command),
-                    // The coordinator, or the host, is gone. In one process that is the end.
+                    // The coordinator or the host is gone. Within one process it cannot come back.
                     None => break,
                 },
                 deployed = starting(&mut self.stage) => self.deployed(deployed),
@@ -140,7 +139,7 @@ impl Agent {
         self.cancel();
     }
 
-    /// Whether the tasks' events are to be heard: once all of them run, or none of them counts any more.
+    /// Whether to receive task events: once all tasks run, or the deployment has ended.
     fn hears_tasks(&self) -> bool {
         matches!(self.stage, Stage::Deployed { .. } | Stage::Gone)
     }
@@ -154,7 +153,7 @@ impl Agent {
     fn command(&mut self, command: Command) -> Vec<Event> {
         match command {
             Command::Deploy(deploy) => self.deploy(*deploy),
-            // While the tasks are being started there is nobody to hear these, and nobody sends them.
+            // These commands are ignored while the tasks are starting; the coordinator does not send them then.
             Command::Prepare(assignment) => self.prepare(assignment),
             Command::Trigger { epoch, generation } => {
                 if let Stage::Deployed { job, .. } = &self.stage {
@@ -182,7 +181,7 @@ impl Agent {
         Vec::new()
     }
 
-    /// Starts to load a generation, in the place of another that is being loaded.
+    /// Starts loading a generation of models, replacing any other load in progress.
     fn prepare(&mut self, assignment: Assignment) {
         let Stage::Deployed { job: Deployed { models: Some(models), .. }, .. } = &self.stage else { return };
         let is_repeated = self.preparing.as_ref().is_some_and(|(generation, _)| *generation == assignment.generation);
@@ -197,14 +196,14 @@ impl Agent {
         vec![Event::Prepared { generation, refusal: loaded.map(|loaded| models.offer(loaded)).err() }]
     }
 
-    /// Tells everybody to leave.
+    /// Cancels all tasks and uploads.
     fn cancel(&mut self) {
         (self.leaving, self.preparing) = (true, None);
-        // Before its Deploy: the deployment will not come to be.
+        // If the `Deploy` has not arrived yet, this prevents the deployment from starting.
         self.tasks = None;
         match std::mem::replace(&mut self.stage, Stage::Gone) {
-            // A download is given up. What is being built on a thread comes to its end, and its tasks leave at once,
-            // because nobody takes them: see `Drop for Started`.
+            // A download is aborted. A build on a blocking thread completes, but its tasks are cancelled at once
+            // because its result is dropped: see `Drop for Started`.
             Stage::Starting(starting) => starting.abort(),
             Stage::Deployed { job, uploads } => {
                 uploads.iter().for_each(|(_, upload)| upload.abort());
@@ -215,7 +214,7 @@ impl Agent {
         }
     }
 
-    /// Nobody waits for these uploads any more: on a store that is out of reach they would pile up.
+    /// Aborts the uploads up to `epoch`. They are no longer needed, and would pile up if the store is unreachable.
     fn abandon(&mut self, epoch: Epoch) {
         let Stage::Deployed { uploads, .. } = &mut self.stage else { return };
         for (_, upload) in uploads.extract_if(.., |(of, _)| *of <= epoch) {
@@ -224,7 +223,7 @@ impl Agent {
     }
 
     fn deploy(&mut self, command: Deploy) {
-        // Said twice, it means the same deployment.
+        // A duplicate `Deploy` is ignored.
         let Some(tasks) = self.tasks.take() else { return };
         let (id, last) = (self.id.clone(), self.last.clone());
         let Means { config, clock, exchange, bridges } = self.means.clone();
@@ -256,7 +255,7 @@ impl Agent {
             TaskEvent::Failed { operator, error } => {
                 let first = !self.leaving;
                 self.cancel();
-                // The coordinator is told which operator is to blame.
+                // Report which operator caused the failure. A broken channel is not attributed to any.
                 let operator = if is_broken_channel(&error) { OperatorId(0) } else { operator };
                 if first { vec![Event::Failed { operator, error }] } else { Vec::new() }
             }
@@ -270,7 +269,7 @@ impl Agent {
         }
     }
 
-    /// Stateless and blob-only snapshots are acked at once, others when their files are in the store.
+    /// Stateless and blob-only snapshots are acknowledged at once, others after their files are uploaded.
     fn acknowledge(&mut self, epoch: Epoch, node: NodeSnapshot) -> Option<Event> {
         let Stage::Deployed { job, uploads } = &mut self.stage else { return None };
         let NodeSnapshot { subtask, blob, staged, contents } = node;
@@ -290,7 +289,7 @@ impl Agent {
             let upload = upload_boxed(root.clone(), staged, origin);
             let event = match telling(upload, || root.trouble(), &server).await {
                 Ok(mut state) => {
-                    // Before the ack: the store must know the names when the checkpoint completes.
+                    // Send this before the ack: the state store must know the file names when the checkpoint completes.
                     if let Some((control, metrics)) = task {
                         metrics.time.checkpoint_passed(epoch.0, Counter::Upload);
                         control.control(Control::Uploaded { subtask, sequence, files: state.keyed.clone() });
@@ -300,7 +299,7 @@ impl Agent {
                 }
                 Err(error) => Event::Declined { epoch, subtask, reason: error.message },
             };
-            // The coordinator may have gone; then nobody waits for this ack.
+            // Send errors are ignored: the receiver of the ack has already stopped.
             let _ = events.send(event).await;
         });
         uploads.retain(|(_, upload)| !upload.is_finished());
@@ -309,10 +308,10 @@ impl Agent {
     }
 }
 
-/// The place of a job's checkpoints, as the coordinator named it.
+/// Opens the job's checkpoint location, as given by the coordinator.
 async fn open(command: &Deploy, id: &DeploymentId) -> Result<Root> {
     let (plan, state, job) = (command.plan.clone(), command.state.clone(), id.job.0.clone());
-    // A directory on a network's file system may take its time.
+    // Opening a directory on a network file system can block.
     let opening = tokio::task::spawn_blocking(move || {
         let options = Options::parse(&Plan::decode(&plan)?.config)?;
         Ok(Root::open(&Location::parse(&state)?, &options, Patience::Full)?.below("jobs").below(&job))
@@ -320,7 +319,7 @@ async fn open(command: &Deploy, id: &DeploymentId) -> Result<Root> {
     opening.await.map_err(|e| Error::new(Code::Internal, format!("opening `{}`: {e}", command.state)))?
 }
 
-/// Waits until the tasks run, or are known not to; for ever in any other stage.
+/// Waits until the tasks have started or failed to start. Never resolves in any other stage.
 async fn starting(stage: &mut Stage) -> std::result::Result<Deployed, Failed> {
     match stage {
         Stage::Starting(starting) => match starting.await {
@@ -331,7 +330,7 @@ async fn starting(stage: &mut Stage) -> std::result::Result<Deployed, Failed> {
     }
 }
 
-/// Waits until a generation is loaded; for ever if none is being loaded.
+/// Waits until a generation of models is loaded. Never resolves if none is being loaded.
 async fn preparing(preparing: &mut Option<Preparing>) -> (u32, Result<Generation>) {
     match preparing {
         Some((generation, loading)) => (*generation, loading.await),
@@ -339,31 +338,33 @@ async fn preparing(preparing: &mut Option<Preparing>) -> (u32, Result<Generation
     }
 }
 
-/// A task whose agent has no use for it, or has lost it, must not run on.
+/// Cancels the task, which must not keep running once its agent has dropped the handle.
 impl Drop for Started {
     fn drop(&mut self) {
         self.control.cancel();
     }
 }
 
-/// How often people hear whether the store answers.
+/// How often the store's error status is checked and reported during an upload.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Waits for what a store is to do. `server` hears meanwhile of its trouble.
+/// Awaits a store operation, and meanwhile reports the store's errors to `server` as a stall reason.
 async fn telling<T>(work: impl Future<Output = T>, trouble: impl Fn() -> Option<String>, server: &Reporter) -> T {
     let mut work = pin!(work);
     loop {
         match tokio::time::timeout(LOOK, &mut work).await {
             Ok(done) => return done,
             Err(_) => match trouble() {
-                Some(why) => server.meets(ObstacleKind::Server, format!("the state store takes no checkpoint: {why}")),
+                Some(why) => {
+                    server.meets(ObstacleKind::Server, format!("the state store does not accept the checkpoint: {why}"))
+                }
                 None => server.clear(),
             },
         }
     }
 }
 
-/// Boxed, because the compiler cannot see through the streams in `upload` that the future is Send.
+/// Boxed because the compiler cannot prove that the future is `Send` through the streams in `upload`.
 fn upload_boxed(
     root: Root,
     staged: Staged,
@@ -372,7 +373,7 @@ fn upload_boxed(
     Box::pin(async move { upload(&root, staged, origin).await })
 }
 
-/// A panic in a task is a bug of ours, and fails the job like any other error.
+/// Converts a task's panic, which is a bug in EdgeFlow, to an error that fails the job.
 pub(super) fn panicked(payload: &(dyn std::any::Any + Send)) -> Error {
     let text = payload
         .downcast_ref::<String>()

@@ -1,13 +1,13 @@
-//! A deployment's own directory below the worker's, so that one that is slow to leave is not in the way of the next.
+//! A work directory for each deployment, so that a deployment that is slow to stop does not conflict with the next.
 
 use crate::state::tempdir;
 use ef_proto::ids::DeploymentId;
 use std::path::Path;
 
-/// Characters of a job's name that make it into the directory's.
+/// The maximum number of characters of a job's name that are used in the directory name.
 const NAME_CHARS_MAX: usize = 80;
 
-/// `<work_dir>/<job>-<region>-<incarnation>`; made by whoever writes into it, removed when the value is dropped.
+/// `<work_dir>/<job>-<region>-<incarnation>`; created on first write, removed when the value is dropped.
 pub(super) fn scratch(work_dir: &Path, id: &DeploymentId) -> tempdir::Owned {
     tempdir::Owned::new(work_dir.join(name(id)))
 }
@@ -16,12 +16,12 @@ fn name(id: &DeploymentId) -> String {
     format!("{}-{}-{}", job_name(&id.job.0), id.region, id.incarnation)
 }
 
-/// A job's id as part of a path.
+/// Converts a job's id to a safe path component.
 pub(super) fn job_name(job: &str) -> String {
     let harmless = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
     let mut name: String = job.chars().take(NAME_CHARS_MAX).map(|c| if harmless(c) { c } else { '_' }).collect();
     if name != job {
-        // Two names that look the same now are not.
+        // Append a hash, so that different ids stay different after sanitizing.
         name = format!("{name}-{:08x}", crc32fast::hash(job.as_bytes()));
     }
     name
@@ -37,7 +37,7 @@ mod tests {
     }
 
     #[test]
-    fn directory_stays_below_the_workers_and_is_its_own() {
+    fn directory_is_unique_and_inside_the_work_directory() {
         assert_eq!(named("6f1a-22"), "6f1a-22-2-7");
         for job in ["../x", "a/b", "/etc", "..", "", &"long".repeat(100)] {
             let name = named(job);

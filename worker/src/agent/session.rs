@@ -1,16 +1,16 @@
-//! A worker's session with the coordinator, as a machine that `host` steps: no clock, no I/O.
+//! A worker's session with the coordinator, as a pure state machine that `host` steps: no clock, no I/O.
 //!
-//! What it promises:
-//! - An order of an older term than one seen, or for an older incarnation of a region than the one held, has no effect;
-//!   an order of a new term has none before the term is written down.
-//! - Events are kept as state until the coordinator has no more use for them. What goes out is pulled from that state
-//!   ([`Session::pull`]), and all of it goes out again on every new stream: neither a lost stream nor a stuck one loses
-//!   an ack. Bounded therefore by what is held; only that a deployment which is not held has stopped is kept nowhere
-//!   else, and the coordinator asks again.
-//! - A region has one agent. A higher incarnation first ends the older one, and starts when all of the job that was told to
-//!   leave has gone, or after [`LEAVE_MS`], because a task that hangs in a system call may never go.
-//! - A deployment is forgotten once it was cancelled and its tasks have gone, not before: what failed is repeated until
-//!   the coordinator has cancelled it.
+//! Guarantees:
+//! - A command with an older term than the highest seen, or for an older incarnation of a region than the current one,
+//!   has no effect. A command with a new term has no effect until the term is persisted.
+//! - Events are retained as state until the coordinator no longer needs them. Reports are pulled from that state
+//!   ([`Session::pull`]) and all are resent on every new stream, so neither a lost nor a stuck stream loses an ack.
+//!   Memory is thus bounded by the tracked deployments. Only the `Stopped` of an untracked deployment is not retained;
+//!   the coordinator asks for it again.
+//! - A region has one agent. A higher incarnation first cancels the older one. It starts when all cancelled tasks of
+//!   the job have exited, or after [`LEAVE_MS`], because a task that hangs in a system call may never exit.
+//! - A deployment is forgotten only once it was cancelled and its tasks have exited: a failure is resent until the
+//!   coordinator has cancelled the deployment.
 
 mod deployment;
 #[cfg(test)]
@@ -22,45 +22,45 @@ use ef_proto::ids::{DeploymentId, Epoch, Incarnation, JobId, OperatorId, Subtask
 use ef_proto::rpc::{self, Command, Deploy, Held, Hello, Order, OrderBody, Report};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// How long tasks may take to leave.
+/// How long tasks may take to exit after they are cancelled.
 pub const LEAVE_MS: u64 = 1_000;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// A stream is open. The first report that is pulled from here on is the Hello.
+    /// A stream was opened. The next report pulled is the `Hello`.
     Connected,
     Disconnected,
     Order(Order),
-    /// The term that `KeepTerm` named is on disk.
+    /// The term passed to `KeepTerm` has been persisted.
     TermKept,
     Agent {
         deployment: DeploymentId,
         event: rpc::Event,
     },
-    /// The agent has ended without a word: a bug of ours.
+    /// The agent ended without reporting `Stopped`, which is a bug.
     AgentLost(DeploymentId),
-    /// The process is told to end: all tasks leave, and no order counts any more.
+    /// The process is shutting down: all tasks are cancelled and further commands are ignored.
     Shutdown,
-    /// Time has passed; needed at [`Session::wake_at`].
+    /// Timer event; must be delivered at [`Session::wake_at`].
     Tick,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Write it down, then say `TermKept`; where that fails, say `Disconnected`.
+    /// Persist the term, then step `TermKept`, or `Disconnected` if that fails.
     KeepTerm(u64),
-    /// The coordinator has taken us.
+    /// The coordinator has accepted this worker.
     Welcomed {
         heartbeat_interval_ms: u64,
     },
-    /// All sites that will not come back, and whether some site is connected.
+    /// Update the list of deleted sites and whether any site is connected.
     Sites {
         deleted: Vec<String>,
         connected: bool,
     },
-    /// Nothing runs here of these jobs, and nobody will go on with them: what connectors keep for them can go.
+    /// Delete the connector data of these jobs: they have no tasks on this worker and will never resume.
     DeleteJobs(Vec<String>),
-    /// Close the stream and dial again.
+    /// Close the stream and reconnect.
     Hangup(String),
     StartAgent {
         deployment: DeploymentId,
@@ -70,22 +70,22 @@ pub enum Action {
         deployment: DeploymentId,
         command: Command,
     },
-    /// Its tasks have gone.
+    /// Drop the deployment's agent, whose tasks have exited.
     DropAgent(DeploymentId),
-    /// For a person.
+    /// Log a warning.
     Warn {
         job: Option<JobId>,
         message: String,
     },
 }
 
-/// Something to be said, whose content is looked up when it is said.
+/// A queued report. Its content is looked up only when it is sent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Item {
     Running(DeploymentId),
     Ended(DeploymentId, SubtaskId),
     Committed(DeploymentId, SubtaskId),
-    /// An ack, or that there will be none.
+    /// A subtask's ack or decline of a checkpoint.
     Answer(DeploymentId, Epoch, SubtaskId),
     Failed(DeploymentId),
     Stopped(DeploymentId),
@@ -93,36 +93,36 @@ enum Item {
     Prepared(DeploymentId),
 }
 
-/// The stream, as far as the rules know it.
+/// The handshake state of the session stream.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Stream {
     Down,
-    /// The Hello is still to be said.
+    /// The `Hello` has not been sent yet.
     Open,
-    /// The Hello is said; nothing else before the Welcome.
+    /// The `Hello` was sent; nothing else is sent before the `Welcome`.
     Greeted,
     Welcomed,
 }
 
 #[derive(Clone, Debug)]
 pub struct Session {
-    /// Without term and deployments.
+    /// The worker's `Hello` message; term and deployments are filled in when it is sent.
     identity: Hello,
-    /// The highest seen, and written down.
+    /// The highest term seen and persisted.
     term: u64,
     stream: Stream,
-    /// Of a new term, which is being written down.
+    /// A command that waits until its new term is persisted.
     waiting: Option<Order>,
     deployments: BTreeMap<DeploymentId, Deployment>,
     outbox: VecDeque<Item>,
     queued: BTreeSet<Item>,
     shutdown: bool,
-    /// The deleted ones, and whether some site is connected.
+    /// The deleted sites, and whether any site is connected.
     sites: (Vec<String>, bool),
 }
 
 impl Session {
-    /// `identity` with the highest term that was written down.
+    /// Creates a session. `identity` must contain the highest persisted term.
     pub fn new(identity: Hello) -> Session {
         Session {
             term: identity.term,
@@ -137,17 +137,17 @@ impl Session {
         }
     }
 
-    /// Takes one event. The actions are to be executed in order.
+    /// Processes one event. The returned actions must be executed in order.
     pub fn step(&mut self, event: Event, now_ms: u64) -> Vec<Action> {
         let mut out = Vec::new();
         match event {
             Event::Connected => self.open(Stream::Open),
             Event::Disconnected => self.open(Stream::Down),
-            // What the old stream still brings is said again on the next one.
+            // Ignore late commands from a closed stream: the coordinator resends them on the next stream.
             Event::Order(_) if self.stream == Stream::Down || self.shutdown => {}
             Event::Order(order) => self.order(order, now_ms, &mut out),
             Event::TermKept => {
-                // None: the stream broke meanwhile.
+                // No command is waiting if the stream broke meanwhile.
                 if let Some(order) = self.waiting.take() {
                     self.term = order.term;
                     self.obey(order.body, now_ms, &mut out);
@@ -166,12 +166,12 @@ impl Session {
         self.deployments.values().filter_map(Deployment::late_at).min()
     }
 
-    /// Deployments whose tasks have not gone yet.
+    /// The number of deployments whose tasks have not exited yet.
     pub fn agents(&self) -> usize {
         self.deployments.values().filter(|held| held.has_agent()).count()
     }
 
-    /// Whether [`Session::pull`] may have something.
+    /// Whether [`Session::pull`] may return a report.
     pub fn has_reports(&self) -> bool {
         match self.stream {
             Stream::Open => true,
@@ -180,7 +180,7 @@ impl Session {
         }
     }
 
-    /// The next report for the stream, which must have room for it.
+    /// Returns the next report. The caller must have reserved stream capacity for it.
     pub fn pull(&mut self) -> Option<Report> {
         match self.stream {
             Stream::Down | Stream::Greeted => None,
@@ -191,7 +191,7 @@ impl Session {
             Stream::Welcomed => loop {
                 let item = self.outbox.pop_front()?;
                 self.queued.remove(&item);
-                // What has been overtaken meanwhile need not be said.
+                // Skip reports that have become obsolete since they were queued.
                 if let Some(report) = self.report(item) {
                     return Some(report);
                 }
@@ -228,9 +228,9 @@ impl Session {
                 let event = held(&id)?.prepared.clone()?;
                 (id, event)
             }
-            // Also of those that are not held: that is the answer to a Cancel.
+            // Also sent for untracked deployments, as the response to a `Cancel`.
             Item::Stopped(id) => (id, rpc::Event::Stopped),
-            // Without a stream it is not said again: the coordinator that comes back takes its checkpoints in time.
+            // Not resent on a new stream: a reconnected coordinator triggers its checkpoints on schedule.
             Item::CheckpointWanted(id) => {
                 held(&id)?;
                 (id, rpc::Event::CheckpointWanted)
@@ -246,7 +246,7 @@ impl Session {
         self.queued.clear();
     }
 
-    /// Puts something on its way out. Without a stream there is no need: the next one gets everything.
+    /// Queues a report, unless the stream is down: the next stream gets all reports anyway.
     fn say(&mut self, item: Item) {
         if self.stream != Stream::Down && self.queued.insert(item.clone()) {
             self.outbox.push_back(item);
@@ -254,12 +254,12 @@ impl Session {
     }
 
     fn order(&mut self, order: Order, now_ms: u64, out: &mut Vec<Action>) {
-        assert!(self.waiting.is_none(), "the host writes a term down before it takes the next order");
+        assert!(self.waiting.is_none(), "the host persists a term before it accepts the next command");
         if let OrderBody::Refused(error) = order.body {
             return self.refused(error, now_ms, out);
         }
         if order.term < self.term {
-            let message = format!("an order of term {} is refused: term {} was seen", order.term, self.term);
+            let message = format!("a command of term {} is refused: term {} was seen", order.term, self.term);
             return out.push(match order.body {
                 OrderBody::Welcome { .. } => Action::Hangup(message),
                 OrderBody::Command { deployment, .. } => Action::Warn { job: Some(deployment.job), message },
@@ -274,7 +274,7 @@ impl Session {
         self.obey(order.body, now_ms, out);
     }
 
-    /// One that is shut out ends its tasks: other workers take them over.
+    /// Closes the stream. A worker that is denied access also cancels its tasks, which other workers take over.
     fn refused(&mut self, error: Error, now_ms: u64, out: &mut Vec<Action>) {
         if error.code == Code::Denied {
             let held: Vec<DeploymentId> = self.deployments.keys().cloned().collect();
@@ -296,7 +296,7 @@ impl Session {
                     self.sites = sites.clone();
                     out.push(Action::Sites { deleted: sites.0, connected: sites.1 });
                 }
-                // Tasks that still leave have an `End` of their own.
+                // Skip jobs whose tasks are still stopping: they get their own `End` command.
                 ended_jobs.retain(|job| !self.deployments.keys().any(|held| held.job.0 == *job));
                 if !ended_jobs.is_empty() {
                     out.push(Action::DeleteJobs(ended_jobs));
@@ -323,11 +323,11 @@ impl Session {
 
     fn deploy(&mut self, id: DeploymentId, deploy: Box<Deploy>, now_ms: u64, out: &mut Vec<Action>) {
         if self.deployments.contains_key(&id) {
-            return; // said before
+            return; // a duplicate command
         }
         let older = self.region(&id);
         if let Some(newest) = older.last().filter(|newest| newest.incarnation > id.incarnation) {
-            let message = format!("the deployment {id} is ignored: {newest} is held");
+            let message = format!("the deployment {id} is ignored: the newer {newest} exists");
             return out.push(Action::Warn { job: Some(id.job), message });
         }
         for old in older {
@@ -337,14 +337,14 @@ impl Session {
         self.start_if_free(&id.job, now_ms, out);
     }
 
-    /// The deployments held of the same region, the newest last.
+    /// The tracked deployments of the same region, the newest last.
     fn region(&self, id: &DeploymentId) -> Vec<DeploymentId> {
         let at = |incarnation| DeploymentId { incarnation: Incarnation(incarnation), ..id.clone() };
         self.deployments.range(at(0)..=at(u64::MAX)).map(|(id, _)| id.clone()).collect()
     }
 
-    /// Starts what waits of a job, unless something of it still has time to leave. Not of the same region only: in a new
-    /// text of the job an operator may be in another one.
+    /// Starts a job's queued deployments, unless one of its deployments still has time to stop. This covers all
+    /// regions, because a new revision of the job may move an operator to another region.
     fn start_if_free(&mut self, job: &JobId, now_ms: u64, out: &mut Vec<Action>) {
         let of_job = |(id, _): &(&DeploymentId, &mut Deployment)| id.job == *job;
         if self.deployments.iter_mut().filter(of_job).any(|(_, held)| held.late_at().is_some_and(|at| at > now_ms)) {
@@ -399,7 +399,7 @@ impl Session {
     }
 
     fn agent_lost(&mut self, id: &DeploymentId, now_ms: u64, out: &mut Vec<Action>) {
-        let error = Error::new(Code::Internal, format!("the agent of {id} has ended by itself"));
+        let error = Error::new(Code::Internal, format!("the agent of {id} has ended unexpectedly"));
         self.fail(id, error, now_ms);
         self.agent(id, rpc::Event::Stopped, now_ms, out);
     }
@@ -434,7 +434,7 @@ impl Session {
         for (id, held) in &mut self.deployments {
             if held.late_at().is_some_and(|at| at <= now_ms) {
                 held.told_late = true;
-                let message = format!("tasks of {id} have not left {LEAVE_MS} ms after they were told to");
+                let message = format!("tasks of {id} have not stopped {LEAVE_MS} ms after they were cancelled");
                 out.push(Action::Warn { job: Some(id.job.clone()), message });
                 waiting.push(id.clone());
             }

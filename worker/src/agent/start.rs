@@ -1,5 +1,5 @@
-//! From what a person says about a worker to all that it needs to run: its data directory and name, the way to its
-//! coordinator, and what it proves itself with. Joins the cluster if need be.
+//! Resolves a worker's command-line flags to what it needs to run: its data directory and name, the coordinator's
+//! address and its credentials. Joins the cluster if necessary.
 
 #[cfg(test)]
 mod tests;
@@ -21,13 +21,13 @@ use std::time::Duration;
 use tokio::net::{UdpSocket, lookup_host};
 use tonic::transport::Uri;
 
-/// Between two attempts to find the way to the coordinator: the network may not be up yet.
+/// Retry interval for finding a route to the coordinator: the network may not be up yet.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The flags that this is about, as they were given.
+/// The worker's command-line flags for identity and connection, not yet validated.
 #[derive(Clone, Debug, Default)]
 pub struct Given {
-    /// Empty: the coordinator of the last start.
+    /// If empty, the coordinator from the previous start is used.
     pub coordinator: Vec<String>,
     pub data_dir: Option<PathBuf>,
     pub id: Option<String>,
@@ -51,12 +51,11 @@ pub struct Ready {
 }
 
 impl Given {
-    /// What is wrong with the flags is an error at once. What only takes until the network or a coordinator is there is
-    /// waited for.
+    /// Validates and resolves the flags. Invalid flags fail at once; an unavailable network or coordinator is waited for.
     pub async fn settle(self, clock: &Arc<Clock>) -> Result<Ready> {
         let directory = match &self.data_dir {
             Some(directory) => directory.clone(),
-            // SAFETY: geteuid reads a number.
+            // SAFETY: `geteuid` has no preconditions and only reads the user id.
             None => config::data_dir(unsafe { libc::geteuid() } == 0, |name| std::env::var_os(name))?,
         };
         let mut kept = Kept::load(&directory)?;
@@ -95,7 +94,7 @@ impl Given {
                 let current = Current::new(files.read()?)?;
                 self.check_name(&member::identity(&current, Role::Worker)?.name)?;
                 tokio::spawn(files.follow(current.clone(), member::is_same, Arc::default()));
-                // What a token said earlier means nothing for these.
+                // Settings from an earlier join token do not apply to certificates from files.
                 kept = Kept::default();
                 Member::new(current)
             }
@@ -142,54 +141,53 @@ impl Given {
             (None, Some(before)) => before.name.clone(),
             (None, None) => home.id_or(resources::host_name().filter(|name| check_id(name).is_ok()))?.0,
         };
-        // Each cluster counts its own terms, and this may be another one.
+        // Reset the term: terms are per cluster, and this may be a different cluster.
         home.keep_term(0)?;
         let newcomer = Newcomer { directory, role: Role::Worker, name: &name, urls, token };
         match newcomer.join(kept, clocks).await {
-            // What it has may still be good; if it is not, the sessions will tell.
+            // The existing certificate may still be valid; if it is not, connecting will report the error.
             Err(error) if before.is_some() && error.code != Code::Invalid => {
-                tracing::warn!(
-                    "the new token is not used: {error}; the worker goes on with the certificate that it has"
-                );
+                tracing::warn!("the new token is not used: {error}; the worker continues with its current certificate");
                 Ok(())
             }
             joined => joined,
         }
     }
 
-    /// A certificate names its worker.
+    /// Checks that `--id` matches the worker name in the certificate.
     fn check_name(&self, name: &str) -> Result<()> {
         match &self.id {
             Some(id) if id != name => Err(Error::invalid(format!(
-                "--id {id}: the certificate of this worker names it `{name}`; a worker of another name needs another \
-                 --data-dir, or joins anew with another token"
+                "--id {id}: the certificate of this worker names it `{name}`; a worker with another name \
+                 needs another --data-dir, or must join again with another token"
             ))),
             _ => Ok(()),
         }
     }
 
-    /// A flag decides what the token leaves open.
+    /// Returns the worker's tier and site. Flags decide whatever the join token leaves open.
     fn place(&self, kept: &Kept) -> Result<(Tier, String)> {
         let (tier, sites) = (kept.tier(Role::Worker, self.tier)?, kept.site.as_str());
         let exact = if sites.contains('*') { "" } else { sites };
         let site = self.site.clone().unwrap_or_else(|| exact.into());
         if !sites.is_empty() && !fits(sites, &site) {
             return Err(Error::invalid(format!(
-                "--site {site:?}: the token with which this worker joined is for `{sites}`; say with --site where it is"
+                "--site {site:?}: the token with which this worker joined is for `{sites}`; set a matching \
+                 site with --site"
             )));
         }
         Ok((tier.unwrap_or(Tier::Cloud), site))
     }
 }
 
-/// The address of this machine from which the coordinator is reached. Nothing is sent for it.
+/// Returns this machine's local address on the route to the coordinator. No packet is sent.
 async fn own_address(urls: &[String]) -> IpAddr {
     let mut told = false;
     loop {
         for url in urls {
             match route(url).await {
                 Ok(address) => return address,
-                Err(e) if !told => tracing::warn!("there is no way to {url} yet: {e}; trying on"),
+                Err(e) if !told => tracing::warn!("there is no route to {url} yet: {e}; retrying"),
                 Err(_) => {}
             }
         }

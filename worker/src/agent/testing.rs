@@ -1,4 +1,4 @@
-//! What the tests of agents and of the host have in common.
+//! Helpers shared by the agent and host tests.
 
 use ef_proto::connector::SourceConnector;
 use ef_proto::connector::{Datagen, DatagenField, Format, Json, SinkConnector};
@@ -8,14 +8,14 @@ use ef_proto::plan::{Edge, Exchange, Operator, OperatorKind, Output, Plan, Sink,
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeMap;
 
-/// Two endless sources that feed one sink: two tasks with a gate between them.
+/// A plan with two unbounded sources that feed one sink: two tasks with an input gate between them.
 pub fn plan(sink: SinkConnector) -> Plan {
     let schema = Schema::new(vec![Field::new("n", DataType::Int64, false)]);
     let fields = vec![DatagenField::Sequence { start: 0, end: i64::MAX }];
     let source = Source {
         table: "numbers".into(),
         connector: SourceConnector::Datagen(Datagen {
-            // What is written to disk is paced; else the gate is always full.
+            // Rate-limit the sources if the sink writes to disk; otherwise the gate is always full.
             rows_per_second: matches!(sink, SinkConnector::Filesystem(_)).then_some(10_000),
             number_of_rows: None,
             seed: 1,

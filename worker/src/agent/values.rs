@@ -1,5 +1,5 @@
-//! Connectors whose options name labels of this worker's site, or secrets in places of plain values: both are filled in when a
-//! task is deployed, see [`Given`].
+//! Resolves connector options that reference site labels or secrets instead of plain values. Both are substituted when
+//! a task is deployed; see [`Given`].
 
 use crate::config::WorkerConfig;
 use crate::connector;
@@ -18,12 +18,12 @@ pub(super) struct Values<'a> {
     labels: &'a BTreeMap<String, String>,
     secrets: &'a Secrets,
     given: &'a [Given],
-    /// Secrets that have been filled in: connectors do not know that they are any.
+    /// The secret values substituted so far. Connectors do not know that they are secrets.
     revealed: RefCell<Vec<String>>,
 }
 
 impl<'a> Values<'a> {
-    /// `given`: of the plan.
+    /// Creates the resolver. `given` lists the plan's options that contain references.
     pub fn new(config: &'a WorkerConfig, given: &'a [Given]) -> Values<'a> {
         let WorkerConfig { site, labels, secrets, .. } = config;
         Values { site, labels, secrets, given, revealed: RefCell::default() }
@@ -51,7 +51,7 @@ impl<'a> Values<'a> {
         Ok(Cow::Owned(LookupJoin { connector, format, options, ..join.clone() }))
     }
 
-    /// The secrets that have been filled in so far, for what is told of errors.
+    /// Returns the secrets substituted so far, for redacting error messages.
     pub fn hidden(&self) -> Hidden {
         Hidden::new(self.revealed.borrow().iter().cloned())
     }
@@ -70,7 +70,7 @@ impl<'a> Values<'a> {
             Reference::Site(name) => match self.labels.get(name) {
                 Some(value) => Ok(value.clone()),
                 None if name == SITE && !self.site.is_empty() => Ok(self.site.to_owned()),
-                None => Err(format!("this place has no label `{name}`; start it with --label {name}=VALUE")),
+                None => Err(format!("this site has no label `{name}`; start it with --label {name}=VALUE")),
             },
         }
     }
@@ -107,7 +107,7 @@ mod tests {
         (source, given)
     }
 
-    /// Of a worker at site `plant-oslo`, filled in for the source.
+    /// Resolves a source's options on a worker at site `plant-oslo`.
     fn filled(options: &[(&str, &str)], labels: &[(&str, &str)], secrets: &Secrets) -> (Result<Source>, Hidden) {
         let (source, given) = planned(options);
         let labels = labels.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_or_wrong_is_told_with_the_option_and_without_secrets() {
+    fn errors_name_the_option_and_omit_secrets() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(directory.path().join("size"), "hunter2").expect("it is ours");
         let secrets = Secrets::new(Some(directory.path().into()));
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_stays_text_whatever_is_in_it() {
+    fn substituted_value_is_not_interpreted() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(directory.path().join("size"), "hunter2").expect("it is ours");
         let secrets = Secrets::new(Some(directory.path().into()));
@@ -180,7 +180,7 @@ mod tests {
             let SourceConnector::Filesystem(files) = &source.connector else { panic!("{source:?}") };
             assert_eq!(files.path, format!("/in/{value}/x"));
         }
-        // The connector looks up secrets of this option by itself.
+        // For this option, the connector resolves secrets itself.
         let broker = [
             ("connector", "mqtt"),
             ("url", "mqtts://b"),

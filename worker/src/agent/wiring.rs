@@ -1,7 +1,7 @@
-//! The gates of the tasks that run here, and the channels between tasks: in this process, or to other workers.
+//! Creates the input gates of this worker's tasks and the channels between tasks, local or remote.
 //!
-//! A placement says where each subtask of each task runs. Gates are made, and known to the exchange, before any state
-//! is fetched: another worker that is ready sooner finds them.
+//! A placement maps each subtask of each task to a worker. Gates are created and registered with the exchange before
+//! any state is downloaded, so that a worker that is ready earlier can connect to them.
 
 use super::deploy::Deployment;
 use crate::config::CHANNEL_CREDIT_BYTES;
@@ -19,19 +19,19 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
-/// A gate with the root's input that each of its channels feeds.
+/// An input gate, and for each of its channels the index of the root operator's input that it feeds.
 type TaskGate = (Gate<Control>, Vec<usize>);
 
 pub(super) struct Wiring {
     pub tasks: Tasks,
     placement: Placement,
-    /// Of the tasks that run here, until their task takes them.
+    /// The input gates of this worker's tasks, until each task takes its gate.
     gates: BTreeMap<SubtaskId, TaskGate>,
-    /// The way into each of those gates, also after its task has taken it.
+    /// A sender into each gate, which stays valid after the task has taken the gate.
     senders: HashMap<SubtaskId, Sender<Control>>,
 }
 
-/// The way to a task: its control messages, and the channels that it may be waiting on.
+/// Controls a task: holds the sender for its control messages and the remote channels on which it may block.
 #[derive(Clone)]
 pub(super) struct Handle {
     gate: Sender<Control>,
@@ -43,8 +43,8 @@ impl Handle {
         self.gate.control(message);
     }
 
-    /// Tells the task to leave at once. Those that wait for it are freed, and so is the task itself, should it wait for
-    /// another worker's credit: a worker that is out of reach frees nobody.
+    /// Cancels the task at once. This unblocks its upstream senders, and the task itself if it is waiting for credit
+    /// from another worker, which may be unreachable.
     pub fn cancel(&self) {
         self.gate.cancel(Control::Cancel);
         self.outlets.iter().for_each(|outlet| outlet.cancel());
@@ -52,7 +52,7 @@ impl Handle {
 }
 
 impl Wiring {
-    /// With the registration of the gates, if other workers may send to them.
+    /// Creates the gates, and registers them with the exchange if other workers may send to them.
     pub fn new(with: &Deployment, plan: &Plan, placement: Placement) -> Result<(Wiring, Option<Registration>)> {
         let mut wiring = Wiring { tasks: plan.tasks(), placement, gates: BTreeMap::new(), senders: HashMap::new() };
         let mut inbound = HashMap::new();
@@ -73,19 +73,19 @@ impl Wiring {
         Ok((wiring, registration))
     }
 
-    /// The subtasks of root operators that run here.
+    /// The subtasks of root operators on this worker.
     pub fn roots(&self) -> Vec<SubtaskId> {
         self.gates.keys().copied().collect()
     }
 
-    /// Whether this subtask of any operator runs here.
+    /// Whether this subtask, of any operator in a chain, runs on this worker.
     pub fn is_here(&self, subtask: SubtaskId) -> bool {
         self.tasks
             .of(subtask.operator)
             .is_some_and(|task| self.placement.is_here(SubtaskId { operator: task.root, index: subtask.index }))
     }
 
-    /// The gate of a root; each is taken once.
+    /// Takes the gate of a root subtask. Panics if called twice for it.
     pub fn take_gate(&mut self, root: SubtaskId) -> TaskGate {
         self.gates.remove(&root).expect("a gate for every root that runs here")
     }
@@ -99,7 +99,7 @@ impl Wiring {
         Handle { gate, outlets }
     }
 
-    /// For each channel of a root's gate: the input that it feeds, and what there is to know if it comes from elsewhere.
+    /// For each channel of a root's gate: the input that it feeds and, if it is remote, its schema and sender.
     fn channels(&self, plan: &Plan, root: SubtaskId) -> Result<(Vec<usize>, Vec<Option<Incoming>>)> {
         let (mut inputs, mut channels) = (Vec::new(), Vec::new());
         for edge in plan.inputs_of(root.operator) {
@@ -124,7 +124,10 @@ impl Wiring {
     }
 
     fn worker_of(&self, task: SubtaskId) -> Result<&WorkerId> {
-        self.placement.tasks.get(&task).ok_or_else(|| Error::invalid(format!("task {task} is placed nowhere")))
+        self.placement
+            .tasks
+            .get(&task)
+            .ok_or_else(|| Error::invalid(format!("task {task} is not placed on any worker")))
     }
 
     /// The sending ends of the edge at `position` for the sending subtask `index`, one for each of `targets`.
@@ -139,7 +142,7 @@ impl Wiring {
     ) -> Result<Vec<Channel<Control>>> {
         let edge = &plan.edges[position];
         let (from, to) = (operator(plan, edge.from)?, operator(plan, edge.to)?);
-        // One for all channels of this edge: its scratch space is that of one batch.
+        // All channels of this edge share an encoder, which needs scratch space for only one batch.
         let mut encoders: HashMap<Compression, Arc<Mutex<Encoder>>> = HashMap::new();
         let mut channels = Vec::new();
         for target in targets {
@@ -153,7 +156,7 @@ impl Wiring {
             let Some(exchange) = with.exchange.as_ref().filter(|_| CLUSTER) else {
                 return Err(Error::new(
                     Code::Internal,
-                    format!("task {task} is placed on worker {worker}, but there is no way to other workers here"),
+                    format!("task {task} is placed on worker {worker}, but this worker has no network exchange"),
                 ));
             };
             let own = self.placement.peers.get(&self.placement.here).map_or("", String::as_str);
@@ -191,7 +194,7 @@ impl Wiring {
 fn senders_of(edge: &Edge, from: &Operator, index: u32) -> Range<u32> {
     match edge.exchange {
         plan::Exchange::Forward => index..index + 1,
-        // A task would wait for ever for the end of a channel that nobody sends to.
+        // No channels: the task would wait forever for the end of a channel that has no sender.
         plan::Exchange::Gather if index > 0 => 0..0,
         plan::Exchange::Hash(_) | plan::Exchange::Rebalance | plan::Exchange::Gather | plan::Exchange::Broadcast => {
             0..from.parallelism
@@ -199,8 +202,8 @@ fn senders_of(edge: &Edge, from: &Operator, index: u32) -> Range<u32> {
     }
 }
 
-/// The channel of the sending subtask `index` in the gate of the receiving subtask `target`, to which the edge at `position`
-/// leads: those of the edges before it come first.
+/// Returns the index of the channel from subtask `index` in the gate of subtask `target`, for the edge at `position`.
+/// Channels of earlier edges come first.
 fn channel(plan: &Plan, position: usize, index: u32, target: u32) -> Result<usize> {
     let edge = &plan.edges[position];
     let mut first = 0;

@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::frame::Frame;
 use ef_proto::features::CLUSTER;
 
-/// Why a frame was not taken.
+/// Why a frame could not be sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SendError {
     /// The receiving task has ended, or this task was cancelled. Neither is a failure of this task.
@@ -25,7 +25,7 @@ impl<C> Channel<C> {
     pub fn send(&self, frame: Frame) -> Result<(), SendError> {
         match self {
             Channel::Local(sender) => sender.send(frame).map_err(|_| SendError::Closed),
-            Channel::Remote(_) if !CLUSTER => unreachable!("a program has one worker"),
+            Channel::Remote(_) if !CLUSTER => unreachable!("a standalone binary has one worker"),
             Channel::Remote(remote) => remote.send(frame),
         }
     }

@@ -1,4 +1,4 @@
-//! The sending side's half of a call: opens it, feeds it from an outlet, and reads the credit that comes back.
+//! The client side of a remote channel's gRPC call: opens it, sends the outlet's frames and reads the returned credit.
 
 use super::outlet::Outlet;
 use super::peers::Peer;
@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use tokio_stream::Stream;
 use tonic::Status;
 
-/// The frames of one call: the Open, then what the task sends.
+/// The request stream of one call: an `Open` frame, then the task's frames.
 struct Frames {
     open: Option<Open>,
     outlet: Arc<Outlet>,
@@ -35,8 +35,8 @@ pub(super) async fn run(outlet: Arc<Outlet>, peer: Arc<Peer>, open: Open, what: 
     let mut guard = Guard { outlet: outlet.clone(), peer: peer.clone(), what: Some(what) };
     let connection = tokio::select! {
         connection = peer.connection() => connection,
-        // The other worker does not know this channel yet. Once the call is open, that worker may wait for the
-        // channel, and must be told.
+        // The other worker does not know this channel yet, so a cancel can just return. Once the call is open, that
+        // worker may wait for the channel and must be notified.
         () = outlet.cancelled() => return guard.disarm(),
     };
     let ended = match connection {
@@ -75,11 +75,11 @@ async fn talk(outlet: &Arc<Outlet>, connection: tonic::transport::Channel, open:
     Ok(())
 }
 
-/// Ends the outlet when this future is dropped or panics: otherwise the task would wait for credit for ever.
+/// Fails the outlet if the channel's future is dropped or panics; otherwise the task would wait for credit forever.
 struct Guard {
     outlet: Arc<Outlet>,
     peer: Arc<Peer>,
-    /// None: the channel ended in order.
+    /// The channel's name for error messages. None once the channel has ended normally.
     what: Option<String>,
 }
 
@@ -95,8 +95,7 @@ impl Guard {
         }
     }
 
-    /// The connection is unusable. It is given up before the error is reported, because a task that gets the error may
-    /// dial again.
+    /// Discards the unusable connection, then reports the error. The order matters: a task that gets the error may reconnect.
     fn give_up(&mut self, reason: &str) {
         self.peer.give_up();
         self.fail(reason);
@@ -106,7 +105,7 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         if self.what.is_some() {
-            self.give_up("its connection was given up");
+            self.give_up("its connection was aborted");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The network's way into a gate: frames are put into its queues without waiting, and what the task has taken is told
-//! back. Credit bounds the queues; an inlet refuses a sender that does not keep to it.
+//! The network side of an input gate: frames are queued without blocking, and the bytes that the task has consumed are
+//! reported back as credit. Credit bounds the queues; a sender that exceeds it is refused.
 
 use super::local::{Gate, Line, Shared};
 use crate::error::Error;
@@ -16,10 +16,10 @@ pub enum Refused {
     Overrun,
 }
 
-/// The next message to a sender on another worker.
+/// The next feedback message to a sender on another worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Word {
-    /// Bytes that the task has taken since the start.
+    /// The total bytes that the task has consumed.
     Taken(u64),
     /// The channel has ended.
     Done,
@@ -28,9 +28,9 @@ pub enum Word {
     Broken(String),
 }
 
-/// A gate without the type of its task's control messages, as the network code uses it.
+/// An input gate as the network code sees it, with the control message type erased.
 pub trait Inlet: Send + Sync {
-    /// From now on `poll_word` reports what the task takes from this channel.
+    /// Opens a channel: from now on `poll_word` reports how much the task consumes from it.
     fn open(&self, channel: usize);
 
     /// Never blocks. A watermark replaces a watermark at the end of the queue, so watermarks cannot fill a queue that
@@ -53,7 +53,7 @@ impl<C: Send + 'static> Gate<C> {
 }
 
 impl<C: Send> Shared<C> {
-    /// Changes what the sender is told, and wakes the connection that tells it.
+    /// Updates the feedback for a remote sender and wakes the connection that delivers it.
     fn tell(&self, channel: usize, change: impl FnOnce(&mut Line)) {
         let mut state = self.lock();
         let line = state.queues[channel].line.get_or_insert_default();
@@ -75,7 +75,7 @@ impl<C: Send> Inlet for Shared<C> {
             return Err(Refused::Closed);
         }
         let queue = &mut state.queues[channel];
-        // Twice the credit: the sender does not know yet of bytes that the task has taken but that were not reported.
+        // Allow twice the credit, because the sender learns of consumed bytes only with a delay.
         if bytes > 0 && queue.bytes > 0 && queue.bytes.saturating_add(bytes) > 2 * self.credit_bytes {
             return Err(Refused::Overrun);
         }
@@ -103,7 +103,7 @@ impl<C: Send> Inlet for Shared<C> {
     fn fail(&self, channel: usize, error: Error) {
         let message = error.message.clone();
         let mut state = self.lock();
-        // The first error is the cause.
+        // Keep the first error, which is the root cause.
         state.failed.get_or_insert(error);
         self.wake(&mut state);
         drop(state);
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn credit_is_told_by_the_quarter_and_when_the_queue_is_empty() {
+    fn credit_is_returned_per_quarter_and_when_the_queue_is_empty() {
         let gate = gate::<()>(1, 1000);
         let inlet = gate.inlet();
         inlet.open(0);
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn end_and_leave_end_the_line_and_a_dropped_gate_closes_it() {
+    fn end_and_cancel_finish_the_channel_and_a_dropped_gate_closes_it() {
         let ended = gate::<()>(2, 1000);
         let inlet = ended.inlet();
         (0..2).for_each(|channel| inlet.open(channel));

@@ -1,4 +1,4 @@
-//! Whether a channel's rows are compressed: a question of the network between its two workers.
+//! Chooses a channel's compression, based on the network between its two workers.
 
 use crate::codec::Compression;
 use crate::error::{Error, Result};
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_are_compressed_when_they_leave_the_machine_or_as_the_job_says() {
+    fn rows_are_compressed_between_machines_or_as_configured() {
         let auto = |own, peer| compression(&BTreeMap::new(), own, peer).expect("auto");
         assert_eq!(auto("10.0.0.1:7080", "10.0.0.2:7080"), Compression::Lz4);
         assert_eq!(auto("10.0.0.1:7080", "10.0.0.1:7081"), Compression::None);

@@ -1,9 +1,9 @@
-//! Where a task's input arrives: a gate with one bounded queue per sender, and the senders of the same process.
+//! A task's input gate, with one bounded queue per sender, and the in-process senders.
 //!
-//! The bound is credits in bytes, never rows alone: a sender waits while its own queue is over its credit, so a slow
-//! or blocked (aligning) channel stalls only its own sender. A frame is always accepted by an empty queue, whatever
-//! its size. Control messages bypass the credit, so that a full gate can still be cancelled; and the last of them closes
-//! the gate, so that no sender waits for a task that is cancelled. Frames from other workers come in by `inlet`.
+//! Queues are bounded by credit in bytes, not by rows. A sender blocks while its own queue exceeds its credit, so a
+//! slow or blocked (aligning) channel stalls only its own sender. An empty queue accepts a frame of any size. Control
+//! messages bypass the credit, so that a full gate can still be cancelled. The cancel message closes the gate, so that
+//! no sender waits for a cancelled task. Frames from other workers arrive through `inlet`.
 
 use crate::connector::sync::{lock, unpoisoned};
 use crate::error::Error;
@@ -39,13 +39,13 @@ pub(super) struct Queue {
     pub line: Option<Line>,
 }
 
-/// Ends a blocking call of the task's thread that does not wait at the gate.
+/// A callback that interrupts the task's thread when it is blocked somewhere other than the gate.
 type Interrupt = Box<dyn FnOnce() + Send>;
 
-/// The messages to a sender on another worker.
+/// Credit and status to report back to a sender on another worker.
 #[derive(Default)]
 pub(super) struct Line {
-    /// Bytes that the task has taken since the start, and the part of them that was reported to the sender.
+    /// The total bytes that the task has consumed, and how many of them were reported to the sender.
     pub taken: u64,
     pub told: u64,
     /// The last frame has arrived: no further message to the sender is needed.
@@ -63,7 +63,7 @@ pub(super) struct State<C> {
     interrupts: Vec<Interrupt>,
     /// The error of the first channel that broke, until the task has received it.
     pub failed: Option<Error>,
-    /// The queue that `receive` looks at first: queues are read in turn.
+    /// The queue that `receive` checks first: queues are read round-robin.
     next: usize,
     receiver_waits: bool,
     pub closed: bool,
@@ -117,7 +117,7 @@ impl Queue {
         untold > 0 && (self.bytes == 0 || untold >= credit_bytes as u64 / 4)
     }
 
-    /// `bytes` were taken from the queue. Returns the waker of the remote sender's connection if credit is due.
+    /// Records that `bytes` were consumed from the queue. Returns the waker of the remote sender's connection if credit is due.
     fn taken(&mut self, bytes: usize, credit_bytes: usize) -> Option<Waker> {
         self.bytes -= bytes;
         self.line.as_mut()?.taken += bytes as u64;
@@ -125,7 +125,7 @@ impl Queue {
     }
 }
 
-/// The reading side, owned by one task.
+/// A task's input gate: the receiving side of all its channels.
 pub struct Gate<C> {
     pub(super) shared: Arc<Shared<C>>,
 }
@@ -238,7 +238,7 @@ impl<C> Gate<C> {
         self.shared.cancelled.clone()
     }
 
-    /// Registers a call for the time when the task is cancelled. If it is cancelled already, the call is made at once.
+    /// Registers a callback for when the task is cancelled. If it is already cancelled, the callback runs at once.
     pub fn on_cancel(&self, interrupt: Box<dyn FnOnce() + Send>) {
         let mut state = self.shared.lock();
         if !self.shared.cancelled.load(Ordering::Relaxed) {
@@ -257,8 +257,8 @@ impl<C> Gate<C> {
         self.shared.lock().control.pop_front()
     }
 
-    /// Returns control messages first, then the error of a broken channel, then frames of the channels that `blocked`
-    /// lets pass, in turn.
+    /// Returns control messages first, then the error of a broken channel, then frames from the channels that are not
+    /// `blocked`, round-robin.
     pub fn receive(&self, blocked: &dyn Fn(usize) -> bool, timeout: Duration) -> Received<C> {
         let mut state = self.shared.lock();
         let mut waited = false;
@@ -278,8 +278,7 @@ impl<C> Gate<C> {
                 let queue = &mut state.queues[channel];
                 if let Some((frame, bytes)) = queue.frames.pop_front() {
                     let waker = queue.taken(bytes, self.shared.credit_bytes);
-                    // The sender is woken at half of its credit, not at the first free byte: the two threads switch
-                    // less often.
+                    // Wake the sender at half its credit rather than at the first free byte, to reduce context switches.
                     if queue.sender_waits && queue.bytes <= self.shared.credit_bytes / 2 {
                         queue.sender_waits = false;
                         self.shared.writable[channel].notify_one();
@@ -374,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn task_that_is_told_to_leave_frees_those_who_wait_for_it() {
+    fn cancelling_a_task_unblocks_its_senders() {
         let gate = gate::<u8>(1, 16);
         let sender = gate.sender(0);
         sender.send(data(100)).expect("empty");

@@ -1,8 +1,8 @@
-//! How rows travel between tasks: partitioning by key group, bounded channels inside the process, and calls to other
-//! workers with the same bound.
+//! Data exchange between tasks: partitioning by key group, bounded in-process channels, and gRPC calls to other workers
+//! with the same bound.
 //!
-//! [`Channel`] is what a task sends on and [`Gate`] what it receives from; whether there is a network in between is
-//! nothing to it. `outlet` → `dial` … `service` → `inlet` is the way over the network.
+//! A task sends on a [`Channel`] and receives from a [`Gate`], whether or not there is a network in between. The
+//! network path is `outlet` → `dial` … `service` → `inlet`.
 
 mod channel;
 mod dial;
@@ -29,7 +29,7 @@ pub use service::Timing;
 
 use crate::error::Error;
 
-/// Whether a task failed because a channel between two workers broke. No operator caused that.
+/// Whether a task failed because a channel between two workers broke, rather than because of an operator.
 pub fn is_broken_channel(error: &Error) -> bool {
     let behind = error.message.split_once("the channel ").map_or("", |(_, behind)| behind);
     behind.contains(" broke: ")

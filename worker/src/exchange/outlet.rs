@@ -1,9 +1,9 @@
-//! The sending end of a channel to another worker: a task thread puts encoded frames in, the connection takes them out.
+//! The sending end of a channel to another worker: a task thread enqueues encoded frames and the connection dequeues them.
 //!
-//! The rule of credit is that of a gate in the same process: a frame is always accepted when nothing is in flight, else
-//! while all in flight is within the credit. In flight is what the receiving *task* has not taken: the queue here, the
-//! network, and the queue there are bounded together. Control frames cost nothing; watermarks and idleness that have
-//! not left yet give way to newer ones, so that only barriers add up, which the coordinator counts.
+//! Credit works as for an in-process gate: a frame is accepted if nothing is in flight, or if all bytes in flight stay
+//! within the credit. A frame is in flight until the receiving *task* consumes it, so the local queue, the network and
+//! the remote queue are bounded together. Control frames use no credit. Unsent watermarks and idle marks are replaced
+//! by newer ones, so only barriers accumulate, and the coordinator limits their number.
 
 use super::channel::SendError;
 use super::local::frame_bytes;
@@ -29,13 +29,13 @@ pub(super) const MESSAGE_BYTES_MAX: usize = 256 << 20;
 /// size.
 const BATCH_BYTES_MAX: usize = 64 << 20;
 
-/// The sending end, owned by a task. When it is dropped, the other side learns that the task has ended.
+/// The sending end of a channel to another worker, owned by a task. Dropping it notifies the receiver that the task has ended.
 pub struct Remote {
     outlet: Arc<Outlet>,
     encoder: Arc<Mutex<Encoder>>,
 }
 
-/// What the task and the connection share.
+/// The send queue of a remote channel, shared by the task and the connection.
 pub struct Outlet {
     state: Mutex<State>,
     writable: Condvar,
@@ -44,7 +44,7 @@ pub struct Outlet {
     on_break: OnceLock<OnBreak>,
 }
 
-/// Reports a broken channel to a task that has sent its last frame.
+/// A callback that reports a broken channel to a task that has already sent its last frame.
 pub type OnBreak = Box<dyn Fn(Error) + Send + Sync>;
 
 #[derive(Default)]
@@ -54,7 +54,7 @@ struct State {
     /// Bytes of all accepted frames, and of those that the receiving task has taken.
     sent: u64,
     taken: u64,
-    /// The other side has found the gate. No frame is sent before, so that the other side has nothing to store.
+    /// Whether the receiver has found the gate. No frame is sent before that, so the receiver need not buffer any.
     accepted: bool,
     sender_waits: bool,
     /// Wakes the connection when there are frames to send.
@@ -110,14 +110,14 @@ impl Remote {
         let encoded = lock(&self.encoder).encode(&batch);
         let Payload { metadata, body } = encoded.map_err(SendError::Failed)?;
         let message_bytes = metadata.len() + body.len();
-        // Leaves room for the message's own fields.
+        // Reserve 64 bytes for the message's own fields.
         if message_bytes + 64 > MESSAGE_BYTES_MAX {
             return Err(SendError::Failed(Error::invalid(format!(
                 "{rows} rows of {message_bytes} bytes are too large for another worker; {MESSAGE_BYTES_MAX} bytes are \
                  possible"
             ))));
         }
-        // Half of a batch has an estimated size. It uses at least as much credit as it has bytes on the wire.
+        // The size of a split batch is an estimate, so charge at least its size on the wire.
         let credit_bytes = bytes.max(body.len()) as u64;
         self.outlet.put(Body::Data(Data { metadata, body, credit_bytes }), credit_bytes)
     }
@@ -200,24 +200,24 @@ impl Outlet {
         wake(state);
     }
 
-    /// The receiving task has taken this many bytes since the start.
+    /// Records the total bytes that the receiving task has consumed.
     pub(super) fn taken(&self, bytes: u64) {
         let mut state = self.lock();
         state.taken = bytes.clamp(state.taken, state.sent);
-        // The sender is woken at half of its credit, as within one process.
+        // Wake the sender at half its credit, as an in-process gate does.
         if state.sender_waits && state.in_flight() <= self.credit_bytes / 2 {
             state.sender_waits = false;
             self.writable.notify_all();
         }
     }
 
-    /// The receiving task was cancelled or has ended.
+    /// Closes the channel because the receiving task was cancelled or has ended.
     pub(super) fn close(&self) {
         self.conclude(Phase::Closed);
     }
 
-    /// The channel broke. A task that has sent `End` only waits for control messages, but its last frames may be lost:
-    /// it is told by [`OnBreak`].
+    /// Marks the channel as broken. A task that has sent `End` only waits for control messages, but its last frames may
+    /// be lost, so it is notified through [`OnBreak`].
     pub(super) fn fail(&self, error: Error) {
         let before = self.conclude(Phase::Broken(error.clone()));
         if let (Phase::Ended, Some(on_break)) = (before, self.on_break.get()) {
@@ -225,13 +225,13 @@ impl Outlet {
         }
     }
 
-    /// Sets the call for a channel that breaks after the task's `End`. To be called before the task runs.
+    /// Sets the callback for a channel that breaks after the task's `End`. Must be called before the task runs.
     pub fn on_break(&self, tell: OnBreak) {
         let first = self.on_break.set(tell).is_ok();
         debug_assert!(first, "one task sends");
     }
 
-    /// Ends the channel with this phase, unless it is over, and drops the frames that wait. Returns the phase before.
+    /// Moves an open channel to `phase` and drops the queued frames. Returns the previous phase.
     fn conclude(&self, phase: Phase) -> Phase {
         let mut state = self.lock();
         state.frames.clear();
@@ -249,8 +249,9 @@ impl Outlet {
         self.lock().phase != Phase::Open
     }
 
-    /// The next frame for the wire; None after the last. The end of a cancelled task can be sent before the other side
-    /// accepts the channel: it takes no room there, and the other side may already wait for the channel.
+    /// Returns the next frame to send; None after the last. A cancelled task's final frame can be sent before the
+    /// receiver accepts the channel: it needs no buffer space there, and the receiver may already be waiting for the
+    /// channel.
     pub(super) fn poll_frame(&self, context: &mut Context<'_>) -> Poll<Option<wire::Frame>> {
         let mut state = self.lock();
         if (state.accepted || state.phase == Phase::Left)
@@ -293,8 +294,8 @@ impl State {
         bytes == 0 || self.in_flight() == 0 || self.in_flight() + bytes <= credit_bytes
     }
 
-    /// Adds a frame. Of the watermarks and idle marks at the end of the queue only the last watermark and an idle mark
-    /// behind it are kept: each replaces the ones before it.
+    /// Enqueues a frame. Trailing watermarks and idle marks are coalesced: only the last watermark and one idle mark
+    /// after it are kept.
     fn queue(&mut self, frame: wire::Frame) {
         let is_idle = |frame: &wire::Frame| matches!(frame.body, Some(Body::Idle(_)));
         let is_mark = |frame: &wire::Frame| is_idle(frame) || matches!(frame.body, Some(Body::WatermarkMs(_)));

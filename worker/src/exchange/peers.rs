@@ -1,4 +1,4 @@
-//! Connections to other workers: one per address, shared by all channels there, made when the first needs it.
+//! Connections to other workers: one per address, shared by all channels to it and opened on first use.
 
 use super::service::Timing;
 use crate::connector::sync::lock;
@@ -17,7 +17,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct Peers {
     timing: Timing,
-    /// None: plain connections.
+    /// This worker's TLS credentials. None: connections are not encrypted.
     own: Option<Current>,
     /// A connection is kept as long as a channel uses it.
     known: Mutex<HashMap<String, Weak<Peer>>>,
@@ -62,21 +62,21 @@ impl Peer {
         &self.address
     }
 
-    /// Drops the connection: new channels make another one.
+    /// Marks the connection as broken, so that new channels open a new one.
     pub fn give_up(&self) {
         self.broken.store(true, Ordering::Relaxed);
     }
 
-    /// The connection. Concurrent callers wait for the same attempt.
+    /// Returns the connection, opening it if needed. Concurrent callers wait for the same attempt.
     pub async fn connection(&self) -> Result<Channel> {
         self.connection.get_or_try_init(|| self.connect()).await.cloned()
     }
 
-    /// Tries again when the connection is refused, because the peer may still be starting.
+    /// Connects, retrying if the connection is refused, because the peer may still be starting.
     async fn connect(&self) -> Result<Channel> {
         let Timing { keepalive_interval, keepalive_timeout, connect, .. } = self.timing;
         let endpoint = Endpoint::from_shared(format!("http://{}", self.address))
-            .invalid(|| format!("`{}` is no address of a worker", self.address))?
+            .invalid(|| format!("`{}` is not a valid worker address", self.address))?
             .connect_timeout(connect)
             .tcp_nodelay(true)
             // Detects a broken connection on which nothing is sent.

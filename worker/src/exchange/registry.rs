@@ -1,7 +1,7 @@
-//! The gates of all deployments of this worker, where calls from other workers find them.
+//! A registry of the input gates of all deployments on this worker, where calls from other workers look them up.
 //!
-//! A call may come before its gate: workers are told to deploy at about the same time, not in order. It waits. One of
-//! an older incarnation is refused: what it carries belongs to a past that the job was taken back from.
+//! A call may arrive before its gate exists, because workers deploy concurrently; it then waits. A call from an older
+//! incarnation is refused: its data belongs to a run that the job has rolled back.
 
 use super::inlet::Inlet;
 use crate::connector::sync::lock;
@@ -15,24 +15,24 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tonic::Status;
 
-/// A receiving task's gate, as it is registered.
+/// A receiving task's input gate and its remote channels, as registered with the exchange.
 pub struct Inbound {
     pub inlet: Arc<dyn Inlet>,
-    /// By channel number. None: the sender is in this process.
+    /// Indexed by channel number. None if the sender is in this process.
     pub channels: Vec<Option<Incoming>>,
 }
 
-/// A channel that another worker feeds.
+/// An input channel whose sender is on another worker.
 #[derive(Clone, Debug)]
 pub struct Incoming {
     pub schema: SchemaRef,
     /// The worker that runs the sending task, by the job's placement.
     pub worker: WorkerId,
-    /// The sending subtask and its worker, for messages.
+    /// The sending subtask and its worker, for error messages.
     pub from: String,
 }
 
-/// A channel whose sender has called.
+/// An input channel to which its remote sender has connected.
 pub(super) struct Claimed {
     pub inlet: Arc<dyn Inlet>,
     pub channel: usize,
@@ -50,7 +50,7 @@ struct Gate {
     claimed: Vec<bool>,
 }
 
-/// Keeps a deployment's gates registered. Dropping the gates closes the channels.
+/// Keeps a deployment's gates registered until dropped. Dropping the gates closes the channels.
 pub struct Registration {
     registry: Arc<Registry>,
     id: DeploymentId,
@@ -85,7 +85,7 @@ impl Registry {
         Ok(Registration { registry: self.clone(), id: id.clone() })
     }
 
-    /// Waits at most `patience` until the gate is registered. `caller` is known on connections with certificates.
+    /// Claims a channel, waiting at most `patience` for its gate to be registered. `caller` is known only on TLS connections.
     pub async fn claim(
         &self,
         open: &Open,
@@ -101,7 +101,7 @@ impl Registry {
         let found = tokio::time::timeout(patience, async {
             loop {
                 let mut changed = std::pin::pin!(self.changed.notified());
-                // Enabled before the search, so that a change in between is not missed.
+                // Enable the notification before the lookup, so that a change in between is not missed.
                 changed.as_mut().enable();
                 if let Some(found) = self.find(&id, task, open.channel as usize, caller) {
                     return found;
@@ -111,11 +111,11 @@ impl Registry {
         });
         found.await.unwrap_or_else(|_| {
             let waited = patience.as_secs_f32();
-            Err(refused(format!("deployment {id} has not come to this worker within {waited} s")))
+            Err(refused(format!("deployment {id} has not started on this worker within {waited} s")))
         })
     }
 
-    /// None: the gate is not registered yet.
+    /// Looks up and claims a channel. None if its gate is not registered yet.
     fn find(
         &self,
         id: &DeploymentId,

@@ -1,8 +1,8 @@
-//! A worker's exchange with other workers: it listens for their channels and dials its own.
+//! A worker's network exchange: accepts channels from other workers and opens channels to them.
 //!
-//! One for the process, shared by all deployments. A worker with credentials speaks TLS, and with workers of its cluster
-//! alone; others speak plain HTTP/2, for networks that are trusted. The coordinator passes rows of sites to the same port,
-//! where the worker's [`Bridges`] take them.
+//! There is one per process, shared by all deployments. A worker with credentials uses TLS and talks only to workers of
+//! its cluster; otherwise it uses plain HTTP/2, for trusted networks. The coordinator forwards rows from sites to the
+//! same port, where the worker's [`Bridges`] receive them.
 
 use super::dial;
 use super::outlet::{MESSAGE_BYTES_MAX, Outlet, Remote};
@@ -27,8 +27,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 
-/// HTTP/2 flow control only covers the bytes on the wire: the reader always reads on, and credit limits what is
-/// queued.
+/// HTTP/2 flow control only covers the bytes on the wire: the reader never stops reading, and credit limits what is queued.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
 
@@ -47,7 +46,7 @@ pub struct Exchange {
     stop: Arc<Notify>,
 }
 
-/// What is needed to open a channel to another worker.
+/// The destination of a channel to another worker.
 pub struct Dial {
     pub deployment: DeploymentId,
     /// The receiving task, and the channel's number at its gate.
@@ -55,7 +54,7 @@ pub struct Dial {
     pub channel: usize,
     /// The data address of the receiving worker.
     pub address: String,
-    /// The receiving subtask and its worker, for messages.
+    /// The receiving subtask and its worker, for error messages.
     pub name: String,
 }
 
@@ -65,7 +64,7 @@ impl Exchange {
         Exchange::start_with(listen, Timing::default(), None)
     }
 
-    /// As `start`, with the worker's credentials, if it has any.
+    /// Like `start`, with custom timeouts and optional TLS credentials.
     pub fn start_with(listen: SocketAddr, timing: Timing, own: Option<Current>) -> Result<Arc<Exchange>> {
         let what = || format!("cannot listen on {listen} for other workers");
         let incoming = TcpIncoming::bind(listen).unavailable(what)?.with_nodelay(Some(true));
@@ -85,7 +84,7 @@ impl Exchange {
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_frame_size(HTTP2_FRAME_BYTES)
             .max_concurrent_streams(STREAMS_MAX)
-            // A cancelled job resets many streams at once; the HTTP/2 library would take that for an attack.
+            // A cancelled job resets many streams at once, which the HTTP/2 library would treat as an attack.
             .http2_max_pending_accept_reset_streams(Some(STREAMS_MAX as usize))
             .http2_keepalive_interval(Some(timing.keepalive_interval))
             .http2_keepalive_timeout(Some(timing.keepalive_timeout))

@@ -1,7 +1,7 @@
-//! The receiving side: every call is one channel, whose frames go into a gate's queue as they come.
+//! The server side of the exchange: each gRPC call is one channel, whose frames are queued in a gate as they arrive.
 //!
-//! Reading never waits for a task, so that HTTP/2's flow control never holds up one channel for another on the same
-//! connection: credit alone bounds what waits here, and a sender that oversteps it ends the call and fails the task.
+//! Reading never waits for a task, so HTTP/2 flow control never lets one channel block another on the same connection.
+//! Only credit bounds the queues; a sender that exceeds it ends the call and fails the task.
 
 use super::inlet::{Inlet, Refused, Word};
 use super::registry::{Claimed, Registry};
@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 /// The status of a call whose receiving task was cancelled. No HTTP/2 library uses this code for a broken connection.
 pub(super) const TASK_LEFT: tonic::Code = tonic::Code::Aborted;
 
-/// Timeouts and intervals of connections.
+/// Timeouts and keepalive intervals of connections between workers.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     /// Without traffic for this interval a ping is sent, and the answer must come within the same time. The ping waits
@@ -50,11 +50,11 @@ impl Default for Timing {
 pub(super) struct Service {
     pub registry: Arc<Registry>,
     pub timing: Timing,
-    /// None: connections are plain, and do not prove who calls.
+    /// This worker's TLS credentials. None: connections are neither encrypted nor authenticated.
     pub own: Option<Current>,
 }
 
-/// The member that calls; it must have this role. None: connections do not prove who calls.
+/// Returns the name of the calling cluster member, which must have this role. None if connections are not authenticated.
 pub(super) fn caller(own: Option<&Current>, role: Role, peer: Option<&Peer>) -> Result<Option<String>, Status> {
     let Some(own) = own else { return Ok(None) };
     let own = own.get().identity.as_ref().map(|own| own.cluster.clone());
@@ -65,7 +65,7 @@ pub(super) fn caller(own: Option<&Current>, role: Role, peer: Option<&Peer>) -> 
             Ok(Some(name.clone()))
         }
         _ => Err(Status::permission_denied(format!(
-            "only {}s of this cluster, with a certificate that says so, may call",
+            "only {}s of this cluster, with a certificate for that role, may call",
             role.name()
         ))),
     }
@@ -81,7 +81,7 @@ impl exchange_server::Exchange for Service {
         let first = tokio::time::timeout(self.timing.deploy, frames.message());
         let first = first.await.map_err(|_| Status::deadline_exceeded("a call without an Open"))??;
         let Some(wire::Frame { body: Some(Body::Open(open)), .. }) = first else {
-            return Err(Status::invalid_argument("the first frame of a call is its Open"));
+            return Err(Status::invalid_argument("the first frame of a call must be an Open"));
         };
         let claimed = self.registry.claim(&open, caller.as_ref(), self.timing.deploy).await?;
         let words = Words { inlet: claimed.inlet.clone(), channel: claimed.channel, over: false };
@@ -90,7 +90,7 @@ impl exchange_server::Exchange for Service {
     }
 }
 
-/// The messages to the sender: credit, and how the channel ended.
+/// The response stream to a remote sender: credit, and how the channel ended.
 pub(super) struct Words {
     inlet: Arc<dyn Inlet>,
     channel: usize,
@@ -109,14 +109,13 @@ impl Stream for Words {
         Poll::Ready(match word {
             Word::Taken(taken_bytes) => Some(Ok(wire::Credit { taken_bytes })),
             Word::Done => None,
-            Word::Closed => Some(Err(Status::new(TASK_LEFT, "the receiving task has left"))),
+            Word::Closed => Some(Err(Status::new(TASK_LEFT, "the receiving task has ended"))),
             Word::Broken(why) => Some(Err(Status::internal(why))),
         })
     }
 }
 
-/// One channel that receives frames. If it is dropped before the end of the channel, the task fails instead of waiting
-/// for ever.
+/// The receiving end of a remote channel. If it is dropped before the channel ends, the task fails instead of waiting forever.
 struct Receiving {
     claimed: Claimed,
     over: bool,
@@ -134,7 +133,7 @@ async fn receive(mut frames: Streaming<wire::Frame>, mut channel: Receiving) {
     loop {
         let next = match frames.message().await {
             Ok(Some(frame)) => channel.take(frame),
-            // The call ended before the channel did: a connection that was given up can look like this.
+            // The call ended before the channel did, which can happen when the connection was aborted.
             Ok(None) => Err("its connection ended".into()),
             Err(status) => Err(status.message().to_string()),
         };
@@ -145,13 +144,13 @@ async fn receive(mut frames: Streaming<wire::Frame>, mut channel: Receiving) {
             Err(reason) => return channel.fail(Code::Unavailable, &reason),
         }
     }
-    // The sender ends the call when it has read that the task was cancelled. If this side ended it first, the sender
-    // could see only a broken call.
+    // Let the sender end the call once it has read that the task was cancelled. If this side ended it first, the sender
+    // might see only a broken call.
     while let Ok(Some(_)) = frames.message().await {}
 }
 
 impl Receiving {
-    /// Err: how the sender has violated the protocol.
+    /// Processes one frame. The error describes the sender's protocol violation.
     fn take(&mut self, frame: wire::Frame) -> Result<Next, String> {
         let frame = match frame.body {
             Some(Body::Data(data)) => return self.data(data),
@@ -208,7 +207,7 @@ impl Receiving {
 impl Drop for Receiving {
     fn drop(&mut self) {
         if !self.over {
-            self.fail(Code::Internal, "its reader was given up");
+            self.fail(Code::Internal, "its reader was aborted");
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Gaussian naive Bayes. Each class has the weight of its rows, the means of the inputs, and their variances. The result does not
-//! depend on the order of the rows.
+//! Gaussian naive Bayes. Each class stores the total weight of its rows and the mean and variance of each input. The
+//! result does not depend on the order of the rows.
 
 use super::{NEVER, add_moments, softmax};
 use crate::model::{Values, Writer};
 use std::f64::consts::TAU;
 
-/// Added to each density, so that one far input does not rule a class out.
+/// Added to each density, so that a single outlying input does not rule out a class.
 const DENSITY_MIN: f64 = 1e-9;
 
 pub fn probabilities(classes: &[f64], row: &[f64], out: &mut [f64]) {
@@ -30,7 +30,7 @@ pub fn learn(classes: &mut [f64], row: &[f64], label: usize, weight: f64) {
     add_moments(means, variances, row, rows);
 }
 
-/// The graph copies the inputs once for each class, computes the logarithms of all densities, and sums them by class.
+/// Exports the model as ONNX. The graph copies the inputs once per class, computes all log densities and sums them by class.
 pub fn write(mut writer: Writer, classes: &[f64], inputs: usize, labels: &Values) -> Vec<u8> {
     let classes = classes.chunks_exact(1 + 2 * inputs);
     let columns = classes.len() * inputs;
@@ -43,7 +43,7 @@ pub fn write(mut writer: Writer, classes: &[f64], inputs: usize, labels: &Values
     };
     writer.scale(means, of_variance(0.0, |variance| (2.0 * variance).sqrt().recip()));
     writer.square();
-    // The logarithm of the density's peak. Without a variance the density is 0.
+    // The logarithm of the density's peak. With zero variance the density is 0.
     writer.scale(of_variance(-200.0, |variance| -0.5 * (TAU * variance).ln()), vec![-1.0; columns]);
     writer.exp();
     writer.scale([-DENSITY_MIN], [1.0]);

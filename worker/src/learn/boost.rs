@@ -1,17 +1,18 @@
-//! Gradient-boosted trees, fitted to a window of rows by the library perpetual, which needs the cargo feature `boosting`.
+//! Gradient-boosted trees, fitted to a window of rows with the `perpetual` crate (cargo feature `boosting`).
 
 use super::labels;
 use crate::error::{Error, Result};
 use crate::model::{Runner, Tensor, TreeNode, Values, Writer};
 use ef_proto::plan::Learner;
 
-/// With `only_better` the newest rows are kept from the fit, to compare old and new trees: one in this many.
+/// With `only_better`, the newest `1 / HELD_OUT` of the rows are held out to compare the old and new trees.
 const HELD_OUT: usize = 5;
 
-/// The file travels in a checkpoint's manifest. It takes about 32 bytes a node.
+/// Node limit, because the model file is stored in the checkpoint manifest. A node takes about 32 bytes.
 const NODES_MAX: usize = 40_000;
 
-/// The newest rows, each its inputs and then its label. They are f32 as the graph's inputs are, so that thresholds survive.
+/// A ring buffer of the newest training rows, each as inputs followed by label. Values are `f32` like the graph's
+/// inputs, so that split thresholds stay exact.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Window {
     #[prost(float, repeated, tag = "1")]
@@ -26,7 +27,7 @@ impl Window {
         let values = row.iter().chain([&label]).map(|value| *value as f32);
         let (length, most) = (row.len() + 1, rows_max as usize * (row.len() + 1));
         if self.values.len() != most && self.oldest != 0 || self.values.len() > most {
-            // A new text of the job has another size.
+            // A new revision of the job has changed the window size.
             let all = self.ordered();
             *self = Window { values: all[all.len().saturating_sub(most)..].to_vec(), oldest: 0 };
         }
@@ -37,7 +38,7 @@ impl Window {
         self.oldest = (self.oldest + length as u64) % most as u64;
     }
 
-    /// The oldest row first.
+    /// Returns the rows, oldest first.
     pub fn ordered(&self) -> Vec<f32> {
         let (newer, older) = self.values.split_at(self.oldest as usize);
         [older, newer].concat()
@@ -48,13 +49,14 @@ impl Window {
     }
 }
 
-/// The probabilities of both classes, or the one number, for each row of a matrix.
+/// Predicts for each row of a matrix the probabilities of both classes, or the regression value.
 pub fn predict(trees: &Runner, values: Vec<f32>, inputs: usize) -> Result<Vec<f64>> {
     let outputs = trees.run(Tensor::new(vec![values.len() / inputs, inputs], Values::Float32(values)))?;
     Ok(outputs.last().and_then(|scores| scores.values.float64()).unwrap_or_default().into_owned())
 }
 
-/// The ONNX file of new trees. None: the rows have one class only, or with `only_better` the `old` trees are as good.
+/// Fits new trees and returns their ONNX file. None if the rows have only one class, or if `only_better` is set and the
+/// `old` trees are as good.
 pub fn fit(learner: &Learner, rows: &[f32], inputs: usize, old: Option<&Runner>) -> Result<Option<Vec<u8>>> {
     let old = old.filter(|_| learner.only_better);
     let held_out = if old.is_some() { rows.len() / (inputs + 1) / HELD_OUT } else { 0 };
@@ -89,7 +91,7 @@ pub fn fit(learner: &Learner, rows: &[f32], inputs: usize, old: Option<&Runner>)
     Ok((!is_worse).then_some(file))
 }
 
-/// The log loss, or the squared error.
+/// The mean log loss for a classifier, or the mean squared error for a regression.
 fn mean_loss(trees: &Runner, rows: &[f32], inputs: usize) -> Result<f64> {
     let rows = rows.chunks_exact(inputs + 1);
     let scores = predict(trees, rows.clone().flat_map(|row| &row[..inputs]).copied().collect(), inputs)?;
@@ -123,11 +125,11 @@ pub(super) mod library {
     use perpetual::objective::Objective;
     use perpetual::{Matrix, PerpetualBooster};
 
-    /// The library sizes its histograms by this many gigabytes; without it, by the machine's free memory.
+    /// The memory limit by which the library sizes its histograms. Its default is the machine's free memory.
     const MEMORY_GB: f32 = 0.125;
     const TREES_MAX: usize = 500;
 
-    /// `columns`: the values of one input after the other.
+    /// Fits a booster. `columns` holds the inputs in column-major order.
     pub fn booster(learner: &Learner, columns: &[f64], targets: &[f64]) -> Result<PerpetualBooster> {
         let mut booster = PerpetualBooster::default();
         let config = &mut booster.cfg;
@@ -141,7 +143,7 @@ pub(super) mod library {
         Ok(booster)
     }
 
-    /// The trees, and the score that they are added to.
+    /// Fits the trees and returns them with the base score.
     pub fn grow(learner: &Learner, columns: &[f64], targets: &[f64]) -> Result<(Vec<Vec<TreeNode>>, f64)> {
         let booster = booster(learner, columns, targets)?;
         let from_the_root = |tree: &perpetual::tree::core::Tree| {
@@ -151,7 +153,7 @@ pub(super) mod library {
                     nodes.push(TreeNode::Leaf(node.weight_value));
                     continue;
                 }
-                // An f32 is below a threshold exactly if it is below the next f32 from there on.
+                // Round the threshold up to an `f32`, which does not change `<` for any `f32` input.
                 let near = node.split_value as f32;
                 let threshold = if f64::from(near) < node.split_value { near.next_up() } else { near };
                 let (feature, missing_is_yes) = (node.split_feature, node.missing_node == node.left_child);

@@ -1,18 +1,18 @@
-//! Detectors of a change in the mean of a stream of numbers. Both start again after a change, and have River's defaults.
+//! Detectors of a change in the mean of a numeric stream. Both reset after a change and use River's defaults.
 
-/// ADWIN looks for a change after each this many values.
+/// ADWIN checks for a change once per this many values.
 const CLOCK: u64 = 32;
-/// Buckets of one size.
+/// The maximum number of buckets of each size.
 const BUCKETS_MAX: usize = 5;
-/// The least number of values on each side of a cut.
+/// The minimum number of values on each side of a cut.
 const SIDE_MIN: f64 = 5.0;
 
-/// Page-Hinkley finds no change in fewer values, and its sums fade by this factor.
+/// Page-Hinkley: the minimum number of values before a change is reported, and the forgetting factor of the sums.
 const VALUES_MIN: f64 = 30.0;
 const FADING: f64 = 0.9999;
 
-/// ADWIN (Bifet and Gavaldà): the window since the last change, as buckets whose sizes are powers of two. A change is a cut
-/// between two buckets whose sides differ in their means by more than chance allows.
+/// The ADWIN change detector (Bifet and Gavaldà). It keeps the window since the last change as buckets whose sizes are
+/// powers of two, and reports a change if the means on both sides of a bucket boundary differ significantly.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Adwin {
     #[prost(uint64, tag = "1")]
@@ -33,7 +33,7 @@ pub struct Adwin {
 impl Adwin {
     pub const DELTA: f64 = 0.002;
 
-    /// True: the stream has changed.
+    /// Adds a value and returns true if a change is detected.
     pub fn update(&mut self, value: f64, delta: f64) -> bool {
         let before = self.values as f64;
         if self.values > 0 {
@@ -83,7 +83,7 @@ impl Adwin {
     }
 }
 
-/// The Page-Hinkley test in both directions: sums of the differences from the running mean, against their extremes.
+/// The two-sided Page-Hinkley test: compares cumulative deviations from the running mean with their extremes.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PageHinkley {
     #[prost(double, tag = "1")]
@@ -101,7 +101,7 @@ pub struct PageHinkley {
 }
 
 impl PageHinkley {
-    /// True: the stream has changed.
+    /// Adds a value and returns true if a change is detected.
     pub fn update(&mut self, value: f64, delta: f64, threshold: f64) -> bool {
         self.values += 1.0;
         self.mean += (value - self.mean) / self.values;

@@ -1,8 +1,8 @@
-//! Sequential k-means (MacQueen). Each cluster has its number of rows and its centre, which is the mean of these rows until
-//! their number passes 1 / rate; from then on old rows fade.
+//! Sequential k-means (MacQueen). Each cluster stores its row count and its centre. The centre is the mean of its rows
+//! until the count exceeds 1 / rate; after that, old rows decay.
 //!
-//! The first rows that differ become the centres. They may all be of one operating mode, so a row that is far from all centres
-//! takes the place of one of the two centres that are closest to each other.
+//! The first distinct rows become the centres. They may all come from one operating mode, so a row that is far from all
+//! centres replaces one of the two centres that are closest to each other.
 
 use super::{NEVER, dot, winner};
 use crate::model::{Values, Writer};
@@ -36,7 +36,7 @@ pub fn learn(clusters: &mut [f64], row: &[f64], rate: f64, scores: &mut [f64]) {
     cluster[1..].iter_mut().zip(row).for_each(|(centre, value)| *centre += step * (value - *centre));
 }
 
-/// Merges the two closest clusters if a row at this squared distance is far, and returns the place that has become free.
+/// If a row at this squared distance counts as far, merges the two closest clusters and returns the index of the freed one.
 fn make_room(clusters: &mut [f64], length: usize, away: f64) -> Option<usize> {
     let centre = |at: usize| &clusters[at * length + 1..][..length - 1];
     let pairs = (1..clusters.len() / length).flat_map(|second| (0..second).map(move |first| (first, second)));
@@ -51,8 +51,8 @@ fn make_room(clusters: &mut [f64], length: usize, away: f64) -> Option<usize> {
     Some(second)
 }
 
-/// The nearest centre `c` has the highest `2 c·x − c·c`. Both are measured from the first centre, or f32 would lose the
-/// difference between large numbers.
+/// Exports the model as ONNX. The nearest centre `c` has the highest `2 c·x − c·c`. Both `c` and `x` are taken relative
+/// to the first centre, because `f32` would lose the difference between large numbers.
 pub fn write(mut writer: Writer, clusters: &[f64], inputs: usize, labels: &Values) -> Vec<u8> {
     let origin = &clusters[1..=inputs];
     writer.scale(origin.iter().copied(), vec![1.0; inputs]);

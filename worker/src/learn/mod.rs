@@ -1,8 +1,8 @@
-//! Models that learn one row at a time, detectors of change, and the rules for when a learner makes a version. All of it is pure,
-//! but for the thread that fits trees.
+//! Online models that learn one row at a time, change detectors, and the rules for when a learner publishes a version.
+//! Everything is pure except for the thread that fits trees.
 //!
-//! The parameters of an online model are one vector of f64: the rows learned, the scaler's means and variances, then those of
-//! the algorithm. The arithmetic is River's, row by row, so that results can be compared with its own.
+//! The parameters of an online model are one `f64` vector: the number of rows learned, the scaler's means and
+//! variances, then the algorithm's own. The arithmetic matches River's row by row, so that results can be compared.
 
 mod bayes;
 pub mod boost;
@@ -16,7 +16,7 @@ pub mod watch;
 use crate::model::{Values, Writer};
 use ef_proto::plan::{Algorithm, Learner};
 
-/// An algorithm for a number of inputs. It has no state of a model: one serves all keys.
+/// An online learning algorithm for a fixed number of inputs. It holds no model state, so one instance serves all keys.
 pub struct Online {
     learner: Learner,
     inputs: usize,
@@ -26,22 +26,22 @@ pub struct Online {
     scores: Vec<f64>,
 }
 
-/// The labels of a classifier's classes, as its graph has them.
+/// A classifier's class labels, as stored in its ONNX graph.
 pub fn labels(learner: &Learner) -> Values {
     learner.numbered_classes().map_or_else(|| Values::Text(learner.classes.clone()), Values::Int64)
 }
 
-/// The values that a model gives for a row: the probabilities of the classes, or one number.
+/// The number of values that a model outputs per row: one probability per class, or a single number.
 pub fn width(learner: &Learner) -> usize {
     learner.classes.len().max(1)
 }
 
-/// The first of the highest.
+/// The index of the highest score; the first one on a tie.
 pub fn winner(scores: &[f64]) -> usize {
     (1..scores.len()).fold(0, |best, class| if scores[class] > scores[best] { class } else { best })
 }
 
-/// The loss of a prediction, for a learner's own watch over its quality. `label`: the class's position, or the number.
+/// The loss of a prediction, with which a learner monitors its own quality. `label` is the class index or the regression target.
 pub fn loss(learner: &Learner, scores: &[f64], label: f64) -> f64 {
     match learner.algorithm {
         // The distance to the nearest centre.
@@ -67,7 +67,7 @@ fn weight(learner: &Learner, label: f64) -> f64 {
     if learner.classes.len() == 2 && label == 1.0 { learner.positive_weight } else { 1.0 }
 }
 
-/// Welford's update of means and variances by a row. `rows`: all rows so far, in units of this row's weight.
+/// Welford's update of means and variances with one row. `rows` is the total weight so far, divided by this row's weight.
 fn add_moments(means: &mut [f64], variances: &mut [f64], row: &[f64], rows: f64) {
     for ((mean, variance), value) in means.iter_mut().zip(variances).zip(row) {
         let before = value - *mean;
@@ -76,7 +76,7 @@ fn add_moments(means: &mut [f64], variances: &mut [f64], row: &[f64], rows: f64)
     }
 }
 
-/// The score of a class that has had no row, in a graph: its probability is 0.
+/// The score of a class that has no rows yet; it yields probability 0.
 const NEVER: f64 = -1e30;
 
 impl Online {
@@ -84,7 +84,7 @@ impl Online {
         Online { learner: learner.clone(), inputs, scaled: vec![0.0; inputs], scores: vec![0.0; width(learner)] }
     }
 
-    /// The number of parameters. A new model has them all 0.
+    /// The number of parameters. In a new model they are all 0.
     pub fn parameters(&self) -> usize {
         let (inputs, classes) = (self.inputs, self.scores.len());
         let own = match self.learner.algorithm {
@@ -97,12 +97,12 @@ impl Online {
         self.head() + own
     }
 
-    /// The parameters before those of the algorithm.
+    /// The number of parameters before the algorithm's own: the row count and the scaler.
     fn head(&self) -> usize {
         1 + if self.learner.scales { 2 * self.inputs } else { 0 }
     }
 
-    /// An input that has not varied yet is 0.
+    /// Standardizes a row. An input with zero variance becomes 0.
     fn scale(&mut self, parameters: &[f64], row: &[f64]) {
         if !self.learner.scales {
             return self.scaled.copy_from_slice(row);
@@ -113,7 +113,8 @@ impl Online {
         }
     }
 
-    /// Writes [`width`] values; for k-means the negative squared distances. False: the model cannot say anything yet.
+    /// Writes [`width`] scores to `out`; for k-means, the negative squared distances. Returns false if the model cannot
+    /// predict yet.
     pub fn predict(&mut self, parameters: &[f64], row: &[f64], out: &mut [f64]) -> bool {
         self.scale(parameters, row);
         let (own, row) = (&parameters[self.head()..], &self.scaled);
@@ -129,7 +130,7 @@ impl Online {
         true
     }
 
-    /// `label`: the class's position, or the number; k-means ignores it.
+    /// Learns from one row. `label` is the class index or the regression target; k-means ignores it.
     pub fn learn(&mut self, parameters: &mut [f64], row: &[f64], label: f64) {
         parameters[0] += 1.0;
         let (rows, head) = (parameters[0], self.head());
@@ -149,7 +150,7 @@ impl Online {
         }
     }
 
-    /// The model as an ONNX file, with its scaler inside.
+    /// Exports the model, including its scaler, as an ONNX file.
     pub fn write(&self, parameters: &[f64]) -> Vec<u8> {
         let (inputs, labels) = (self.inputs, labels(&self.learner));
         let mut writer = Writer::new(self.learner.algorithm.name(), inputs);

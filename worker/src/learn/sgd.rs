@@ -1,5 +1,5 @@
-//! Linear, logistic and softmax regression by stochastic gradient descent. A line is an intercept, then a weight for each input;
-//! softmax regression has the number of rows and a line for each class.
+//! Linear, logistic and softmax regression by stochastic gradient descent. A `line` is an intercept followed by one
+//! weight per input. Softmax regression stores a row count and a `line` for each class.
 
 use super::{NEVER, dot, softmax, weight};
 use crate::model::{Values, Writer};
@@ -18,7 +18,7 @@ fn descend(learner: &Learner, line: &mut [f64], row: &[f64], gradient: f64) {
     }
 }
 
-/// The loss is the squared error.
+/// One linear regression step, with squared error as the loss.
 pub fn learn_number(learner: &Learner, line: &mut [f64], row: &[f64], label: f64) {
     descend(learner, line, row, 2.0 * (score(line, row) - label));
 }
@@ -32,7 +32,7 @@ pub fn probabilities(line: &[f64], row: &[f64], out: &mut [f64]) {
     out[0] = 1.0 - out[1];
 }
 
-/// The loss is the log loss.
+/// One logistic regression step, with log loss.
 pub fn learn_flag(learner: &Learner, line: &mut [f64], row: &[f64], label: f64) {
     descend(learner, line, row, (logistic(score(line, row)) - label) * weight(learner, label));
 }
@@ -44,7 +44,7 @@ pub fn class_probabilities(classes: &[f64], row: &[f64], out: &mut [f64]) {
     softmax(out);
 }
 
-/// The loss is the cross entropy. A class has no probability before its first row.
+/// One softmax regression step, with cross-entropy loss. A class has probability 0 until its first row.
 pub fn learn_class(learner: &Learner, classes: &mut [f64], row: &[f64], label: f64, scores: &mut [f64]) {
     class_probabilities(classes, row, scores);
     for (at, (class, probability)) in classes.chunks_exact_mut(2 + row.len()).zip(scores).enumerate() {

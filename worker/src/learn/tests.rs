@@ -1,4 +1,4 @@
-//! Learners against their published graphs, and against plain recomputation.
+//! Compares learners with their exported graphs and with a naive recomputation.
 
 use super::*;
 use crate::model::{Runner, Tensor};
@@ -38,7 +38,7 @@ fn learned(online: &mut Online, rows: impl Iterator<Item = ([f64; 3], f64)>) -> 
 }
 
 #[test]
-fn published_graph_says_what_its_learner_says() {
+fn published_graph_predicts_like_its_learner() {
     use Algorithm::*;
     for (algorithm, classes) in [(Linear, 0), (Logistic, 2), (Softmax, 3), (NaiveBayes, 3), (KMeans, 3)] {
         let (learner, kinds) = (learner(algorithm, classes), classes.max(2));
@@ -56,7 +56,7 @@ fn published_graph_says_what_its_learner_says() {
             assert!(algorithm == KMeans || is_near, "{algorithm:?}: {theirs:?}, {scores:?}");
             *pairs.entry((label as usize, said)).or_insert(0) += 1;
         }
-        // Clusters have other numbers than the classes.
+        // Cluster indexes do not match the class labels.
         let right = |class| pairs.iter().filter(|((label, _), _)| *label == class).map(|(_, rows)| *rows).max();
         assert!((0..kinds).filter_map(right).sum::<usize>() > 180, "{algorithm:?}: {pairs:?}");
     }
@@ -74,7 +74,7 @@ fn naive_bayes_is_the_same_for_parts_in_any_order() {
 fn detectors_find_one_change_soon_after_it() {
     let (mut adwin, mut page_hinkley) = (detect::Adwin::default(), detect::PageHinkley::default());
     let value = |at: usize| if at < 1000 { (2.0 * chance(at)).floor() } else { 4.0 + (4.0 * chance(at)).floor() };
-    // ADWIN looks after each 32 values.
+    // ADWIN checks only every 32 values.
     assert_eq!((0..2000).filter(|at| adwin.update(value(*at), detect::Adwin::DELTA)).collect::<Vec<_>>(), [1023]);
     assert!(matches!((0..2000).find(|at| page_hinkley.update(value(*at), 0.005, 50.0)), Some(1000..1020)));
 }
@@ -93,7 +93,7 @@ fn window_has_the_newest_rows_also_after_its_size_has_changed() {
 
 #[cfg(feature = "boosting")]
 #[test]
-fn published_trees_say_what_the_library_says_of_every_row() {
+fn published_trees_predict_like_the_library_for_every_row() {
     for classes in [0, 2] {
         let learner = learner(Algorithm::BoostedTrees, classes);
         let noisy = |at: usize| (sample(at, 2).0, f64::from(chance(at + 99_999) < 0.1 + 0.7 * sample(at, 2).1));
@@ -115,7 +115,7 @@ fn published_trees_say_what_the_library_says_of_every_row() {
 }
 
 #[test]
-fn version_is_due_after_enough_rows_behind_an_interval_a_drift_or_a_change_of_the_loss() {
+fn version_is_due_after_min_rows_and_an_interval_drift_or_loss_change() {
     use ef_proto::plan::{Publish, PublishAction};
     let (action, rollout) = (PublishAction::Promote, Default::default());
     let publish = Publish { interval_ms: 100, on_loss: true, on_drift: true, min_rows: 1000, action, rollout };

@@ -1,5 +1,6 @@
-//! When a learner makes a version: after an interval, after its own loss has changed, or after its inputs have drifted from the
-//! profile of its last version. After a change it first learns `min_rows` more rows, so that the version knows the new data.
+//! Decides when a learner publishes a version: after an interval, after its loss has changed, or after its inputs have
+//! drifted from the last version's profile. After a change it first learns `min_rows` more rows, so that the version
+//! reflects the new data.
 
 use super::detect::Adwin;
 use crate::expr::functions::metrics::psi;
@@ -8,23 +9,23 @@ use ef_proto::plan::Publish;
 use ef_proto::wire::generated::control::FeatureProfile;
 use ef_registry::profile;
 
-/// A profile is made from a sample of this many rows since the last version.
+/// A feature profile is built from a sample of this many rows since the last version.
 const SAMPLE_ROWS: u64 = 2048;
 
-/// Drift is measured over this many rows; fewer would show a PSI by chance.
+/// Drift is measured over this many rows; with fewer, sampling noise would inflate the PSI.
 const DRIFT_ROWS: f64 = 1000.0;
-/// The usual limit of a PSI that needs action.
+/// The conventional PSI (population stability index) threshold for significant drift.
 const DRIFT_PSI: f64 = 0.25;
 const BINS_MAX: usize = 10;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Watch {
-    /// Rows learned in all, and since the last version or the change after it.
+    /// Rows learned in total, and since the last version or the change detected after it.
     #[prost(uint64, tag = "1")]
     pub rows: u64,
     #[prost(uint64, tag = "2")]
     fresh: u64,
-    /// When the last version was made. 0: there is none.
+    /// When the last version was created; 0 if there is none.
     #[prost(int64, tag = "3")]
     made_ms: i64,
     /// The summed loss of the predictions since the last version.
@@ -34,7 +35,7 @@ pub struct Watch {
     losses: u64,
     #[prost(message, required, tag = "6")]
     adwin: Adwin,
-    /// What has changed since the last version.
+    /// Describes the change detected since the last version; empty if there is none.
     #[prost(string, tag = "7")]
     change: String,
     #[prost(double, repeated, tag = "8")]
@@ -49,7 +50,7 @@ pub struct Watch {
     binned_rows: f64,
 }
 
-/// What is known of a version besides its file.
+/// The training statistics that are published with a model version.
 pub struct Made {
     pub profile: Vec<FeatureProfile>,
     pub rows: u64,
@@ -57,10 +58,10 @@ pub struct Made {
 }
 
 impl Watch {
-    /// A row was learned. `loss`: of the prediction before that.
+    /// Records a learned row. `loss` is that of the prediction before learning it.
     pub fn learned(&mut self, publish: &Publish, row: &[f64], loss: Option<f64>) {
         (self.rows, self.fresh) = (self.rows + 1, self.fresh + 1);
-        // Reservoir sampling, with a hash in the place of chance so that a replay takes the same rows.
+        // Reservoir sampling, with a hash instead of a random number so that a replay samples the same rows.
         if self.fresh <= SAMPLE_ROWS {
             self.sample.extend_from_slice(row);
         } else if let place @ ..SAMPLE_ROWS = hash_u64(self.rows) % self.fresh {
@@ -96,13 +97,13 @@ impl Watch {
 
     fn note(&mut self, change: String) {
         if self.change.is_empty() && self.made_ms != 0 {
-            // The rows of the next version, and of its profile, count from here.
+            // Only rows from now on count towards the next version and its profile.
             (self.change, self.fresh) = (change, 0);
             self.sample.clear();
         }
     }
 
-    /// The reason to make a version now, if there is one.
+    /// Returns the reason to publish a version now, if any.
     pub fn due(&self, publish: &Publish, now_ms: i64) -> Option<&str> {
         let has_passed = publish.interval_ms > 0 && now_ms >= self.made_ms.saturating_add_unsigned(publish.interval_ms);
         match self.change.as_str() {
@@ -113,12 +114,12 @@ impl Watch {
         }
     }
 
-    /// Whether the model has learned anything that no version has.
+    /// Whether the model has learned anything since the last version.
     pub fn has_news(&self) -> bool {
         self.fresh > 0 || !self.change.is_empty()
     }
 
-    /// A version is made now. `names`: of the inputs.
+    /// Records that a version is created now and returns its statistics. `names` are the input names.
     pub fn make(&mut self, names: &[&str], now_ms: i64) -> Made {
         let values = |input: usize| self.sample.iter().skip(input).step_by(names.len()).copied().collect();
         let profile: Vec<_> = names.iter().enumerate().map(|(input, name)| profile::of(name, values(input))).collect();

@@ -1,8 +1,8 @@
-//! The versions that a deployment's operators score with. The agent loads a generation beside the stream, and offers it here;
-//! each operator takes it when a barrier names it.
+//! The model versions with which a deployment's operators score rows. The agent loads a generation in the background
+//! and offers it here; each operator switches to it when a barrier names it.
 //!
-//! Only the offered generation is kept here. An operator holds its own versions, so the old ones go with the last operator that
-//! switches. One thread of low priority loads and frees models, so that neither holds up a task.
+//! Only the offered generation is kept here. Each operator holds its own versions, so old ones are freed when the last
+//! operator switches. One low-priority thread loads and frees models, so that neither blocks a task.
 
 use super::runner::Runner;
 use super::{shared, trial};
@@ -18,17 +18,17 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, LazyLock, Mutex};
 use tokio::sync::{Semaphore, oneshot};
 
-/// Work that may wait for the loader's thread: one load, and old versions to free.
+/// Capacity of the loader thread's queue, which holds one load and old versions to free.
 const QUEUE: usize = 64;
 
-/// The nice value of that thread and of its trials.
+/// The nice value of the loader thread and of its trial loads.
 const NICE: libc::c_int = 10;
 
 type Work = Box<dyn FnOnce() + Send>;
 
 static LOADER: LazyLock<SyncSender<Work>> = LazyLock::new(|| {
     let (sender, works) = sync_channel::<Work>(QUEUE);
-    // Without the thread the channel is closed, which each load reports.
+    // If the thread cannot start, the channel is closed and each load reports an error.
     let _ = std::thread::Builder::new().name("models".into()).spawn(move || {
         // SAFETY: on Linux this changes the calling thread only.
         unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICE) };
@@ -37,17 +37,17 @@ static LOADER: LazyLock<SyncSender<Work>> = LazyLock::new(|| {
     sender
 });
 
-/// One file is in memory at a time, whatever the number of deployments.
+/// Limits the process to one model file in memory at a time, across all deployments.
 static FETCHING: Semaphore = Semaphore::const_new(1);
 
-/// What one operator has of a generation.
+/// The model versions of one generation that were loaded for one operator.
 #[derive(Default)]
 pub struct Loaded {
     pub served: Served,
-    /// The loaded models. Only an operator that scores has them.
+    /// The loaded models; set only for a scoring operator.
     pub champion: Option<Arc<Runner>>,
     pub candidate: Option<Arc<Runner>>,
-    /// The champion's, for an operator that measures drift.
+    /// The champion's feature profile; set only for an operator that measures drift.
     pub profile: Vec<FeatureProfile>,
 }
 
@@ -55,7 +55,7 @@ impl Drop for Loaded {
     fn drop(&mut self) {
         let runners = [self.champion.take(), self.candidate.take()];
         if runners.iter().any(Option::is_some) {
-            // With a full queue they are freed here.
+            // If the queue is full, the models are freed on this thread instead.
             let _ = LOADER.try_send(Box::new(move || drop(runners)));
         }
     }
@@ -67,11 +67,11 @@ pub struct Generation {
     operators: BTreeMap<OperatorId, Arc<Loaded>>,
 }
 
-/// The generation that a deployment has loaded last.
+/// The generation of models that a deployment loaded most recently.
 #[derive(Clone, Default)]
 pub struct Offered(Arc<Mutex<Generation>>);
 
-/// The versions of one operator's subtask.
+/// The model versions that one operator subtask currently uses.
 pub struct Versions {
     operator: OperatorId,
     offered: Offered,
@@ -80,7 +80,7 @@ pub struct Versions {
 }
 
 impl Generation {
-    /// Fetches, checks and loads what these operators need of an assignment.
+    /// Fetches, checks and loads the assigned model versions that these operators need.
     pub async fn load(
         registry: &Registry,
         operators: &[(OperatorId, OperatorKind)],
@@ -136,7 +136,7 @@ async fn runner(registry: &Registry, name: &str, declared: &Model, version: &Pin
             let _ = answer.send(shared::find_or(&model, load));
             drop((file, turn));
         };
-        let gone = || Error::new(Code::Unavailable, "the thread that loads models takes no work");
+        let gone = || Error::new(Code::Unavailable, "the thread that loads models does not accept work");
         LOADER.try_send(Box::new(work)).map_err(|_| gone())?;
         answered.await.map_err(|_| gone())?
     };
@@ -149,7 +149,7 @@ impl Offered {
         *lock(&self.0) = generation;
     }
 
-    /// The versions with which an operator starts.
+    /// Returns the model versions with which an operator starts.
     pub fn versions(&self, operator: OperatorId) -> Result<Versions> {
         let mut versions = Versions { operator, offered: self.clone(), generation: 0, loaded: Arc::default() };
         versions.switch_at_once()?;
@@ -162,7 +162,7 @@ impl Versions {
         &self.loaded
     }
 
-    /// Takes the generation that a barrier names.
+    /// Switches to the generation that a barrier names.
     pub fn switch(&mut self, generation: u32) -> Result<()> {
         if generation != self.generation {
             let offered = lock(&self.offered.0);
@@ -173,7 +173,7 @@ impl Versions {
         Ok(())
     }
 
-    /// Takes the generation that is offered, without a barrier.
+    /// Switches to the offered generation without waiting for a barrier.
     pub fn switch_at_once(&mut self) -> Result<()> {
         let generation = lock(&self.offered.0).number;
         self.switch(generation)

@@ -1,4 +1,4 @@
-//! Columns to tensors and back: which declared column feeds which input, which output fills which declared column.
+//! Converts columns to tensors and back: binds the declared input and output columns to the graph's inputs and outputs.
 
 use super::graph::{Graph, Port, shown};
 use super::tensor::{Kind, Tensor, Values};
@@ -13,18 +13,18 @@ use ef_proto::plan::Model;
 use ef_proto::schema::{DataType, Schema};
 use std::sync::Arc;
 
-/// How the declared inputs feed the graph.
+/// How the declared input columns map to the model graph's inputs.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Feed {
-    /// n numeric columns, side by side, are the one input [N, n].
+    /// n numeric columns form the single input `[N, n]`.
     Matrix,
-    /// One ARRAY column, row by row, is the one input [N, …].
+    /// One ARRAY column forms the single input `[N, …]`.
     Array,
-    /// Each column is an input of its own, [N] or [N, 1].
+    /// Each column is a separate input, `[N]` or `[N, 1]`.
     Each,
 }
 
-/// The feed, and the shapes of the graph's inputs behind the row axis.
+/// Determines the input mapping, and the shapes of the graph's inputs without the row axis.
 pub fn feed(graph: &Graph, inputs: &Schema) -> std::result::Result<(Feed, Vec<Vec<usize>>), String> {
     let ports = &graph.inputs;
     let accepted = || {
@@ -39,7 +39,7 @@ pub fn feed(graph: &Graph, inputs: &Schema) -> std::result::Result<(Feed, Vec<Ve
                 }
                 _ => "numeric columns".into(),
             },
-            ports => format!("{} columns, one an input", ports.len()),
+            ports => format!("{} columns, one for each input", ports.len()),
         };
         format!(
             "INPUT ({}) does not fit the graph's inputs {}; {hint} would be accepted",
@@ -90,7 +90,7 @@ pub fn feed(graph: &Graph, inputs: &Schema) -> std::result::Result<(Feed, Vec<Ve
     Err(accepted())
 }
 
-/// Rows whose inputs are all there.
+/// Returns the validity mask of the rows that have no NULL input.
 pub fn complete(args: &[ArrayRef]) -> Option<NullBuffer> {
     args.iter().fold(None, |nulls, arg| {
         let nulls = NullBuffer::union(nulls.as_ref(), arg.logical_nulls().as_ref());
@@ -105,7 +105,7 @@ pub fn complete(args: &[ArrayRef]) -> Option<NullBuffer> {
     })
 }
 
-/// The numbers of a column as f64 (exact but for huge BIGINTs, which no float model tells apart either).
+/// Converts a numeric column to `f64`. This is exact except for huge BIGINTs, which a float model cannot distinguish anyway.
 pub fn numbers(column: &dyn Array) -> Result<Vec<f64>> {
     fn of<T: ArrowPrimitiveType>(column: &dyn Array, to: impl Fn(T::Native) -> f64) -> Vec<f64> {
         column.as_primitive::<T>().values().iter().map(|v| to(*v)).collect()
@@ -122,7 +122,7 @@ pub fn numbers(column: &dyn Array) -> Result<Vec<f64>> {
     })
 }
 
-/// Fills the inputs for `rows` of the columns (`size` of them, the rest padded with zeros).
+/// Builds the input tensors from `rows` of the columns, padded with zeros to `size` rows.
 pub fn tensors(
     feed: Feed,
     ports: &[Port],
@@ -183,7 +183,7 @@ pub fn tensors(
     }
 }
 
-/// Where a declared output comes from: an output of the graph, all of it or one column.
+/// The source of a declared output column: a whole graph output, or one of its columns.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Bound {
     pub output: usize,
@@ -191,10 +191,11 @@ pub struct Bound {
 }
 
 /// Binds the declared outputs: by `'onnx.outputs'`, else by name, else by position (a matrix fills as many scalar
-/// columns as it has). `found` are the graph's outputs as a run for one row gave them.
+/// columns as it has). `found` are the graph's outputs from a run with one row.
 ///
-/// `by_type`: the columns are declared for all versions of a model, whatever tool has exported them. A classifier's outputs are
-/// then bound by [`Model::by_type`] before their position counts, and a BOOLEAN is a label or a probability above one half.
+/// `by_type` is set when the columns are declared for all versions of a model, whichever tool exported them. A
+/// classifier's outputs are then bound by [`Model::by_type`] in preference to position, and a BOOLEAN is a label or a
+/// probability above 0.5.
 pub fn bind(
     outputs: &Schema,
     names: &[String],
@@ -279,7 +280,7 @@ pub fn bind(
     Ok(bounds)
 }
 
-/// The bindings of a graph with a label and probabilities, or with one probability. None: it is another graph.
+/// The bindings for a graph that outputs a label and probabilities, or one probability. None for any other graph.
 fn of_classifier(outputs: &Schema, names: &[String], found: &[(Kind, Vec<usize>)]) -> Option<Vec<String>> {
     let width = |shape: &[usize]| shape.iter().skip(1).product::<usize>();
     match found {
@@ -291,7 +292,7 @@ fn of_classifier(outputs: &Schema, names: &[String], found: &[(Kind, Vec<usize>)
     }
 }
 
-/// The declared outputs of a model, from tensors with the `names` that its bindings use.
+/// Builds a model's declared output columns from tensors, whose `names` the bindings refer to.
 pub fn bound_columns(
     model: &Model,
     names: &[&str],
@@ -309,7 +310,7 @@ pub fn bound_columns(
 }
 
 impl Bound {
-    /// Reads what [`Bound::shown`] writes. Letter case decides only between two outputs.
+    /// Parses the format of [`Bound::shown`]. Names match case-insensitively, but an exact match is preferred.
     fn named(name: &str, names: &[impl AsRef<str>]) -> Option<Bound> {
         let (name, column) = match name.strip_suffix(']').and_then(|name| name.rsplit_once('[')) {
             Some((name, column)) => (name, Some(column.parse().ok()?)),
@@ -320,7 +321,7 @@ impl Bound {
         Some(Bound { output, column })
     }
 
-    /// `probabilities` or `probabilities[1]`: how the plan writes it down.
+    /// Formats the binding as it is stored in the plan: `probabilities` or `probabilities[1]`.
     pub fn shown(self, names: &[String]) -> String {
         match self.column {
             None => names[self.output].clone(),
@@ -329,7 +330,7 @@ impl Bound {
     }
 }
 
-/// Collects the rows of one declared output over the batches of a call.
+/// Collects the values of one declared output column across the batches of a model call.
 pub struct Column(Values);
 
 impl Column {
@@ -373,7 +374,7 @@ impl Column {
         Some(if bound.column.is_some() { 1 } else { width })
     }
 
-    /// The column, `width` values a row (1 unless it is an ARRAY), NULL where `valid` is not.
+    /// Builds the column with `width` values per row (1 unless it is an ARRAY). Rows that are not `valid` are NULL.
     pub fn finish(self, array: bool, width: usize, valid: Option<NullBuffer>) -> ArrayRef {
         fn list<T: ArrowPrimitiveType>(values: Vec<T::Native>, width: usize, valid: Option<NullBuffer>) -> ArrayRef {
             let mut builder = ListBuilder::new(PrimitiveBuilder::<T>::with_capacity(values.len()));

@@ -1,4 +1,4 @@
-//! Model files inside the file of the running program. A plan finds them by their digest, whatever path it names.
+//! Model files embedded in the running standalone binary. A plan finds them by digest, whatever path it names.
 
 use crate::connector::sync::lock;
 use std::fs::File;
@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex};
 
-/// A model's bytes stay in the file until a subtask loads them.
+/// The location of a model file inside the standalone binary. It is read only when a subtask loads it.
 pub struct Carried {
     pub digest: String,
     pub file: Arc<File>,
@@ -20,7 +20,7 @@ pub fn add(model: Carried) {
     lock(&CARRIED).push(model);
 }
 
-/// None: the program has no such model.
+/// Reads an embedded model. None if the binary has no model with this digest.
 pub(super) fn bytes(digest: &str) -> Option<io::Result<Vec<u8>>> {
     let all = lock(&CARRIED);
     let model = all.iter().find(|model| model.digest == digest)?;

@@ -1,14 +1,14 @@
-//! Small dense networks: one layer after the other, from one matrix of floats to another. They run here in every build.
+//! Small dense networks: a sequence of layers from one float matrix to another. They run without tract, in every build.
 //!
-//! Their layers are too narrow to fill a vector register, so the rows lie side by side instead: each value of a layer is a
-//! [`Lane`] of rows, and a block of rows passes all layers within the first-level cache.
+//! Their layers are too narrow to fill a vector register, so SIMD runs across rows instead: each value of a layer is a
+//! [`Lane`] with one entry per row, and a block of rows passes through all layers within the L1 cache.
 
 use super::onnx;
 use super::rows::{Columns, RowOp};
 use super::tensor::{Kind, Tensor, Values};
 use prost::Message;
 
-/// A larger network is left to tract, whose kernels are made for large matrices.
+/// Larger networks are run by tract, whose kernels are optimized for large matrices.
 const FILE_BYTES_MAX: usize = 128 << 10;
 
 const ROWS: usize = 32;
@@ -16,13 +16,13 @@ type Lane = [f32; ROWS];
 
 #[derive(Debug)]
 enum Layer {
-    /// A row of `inputs` weights and a bias for each output.
+    /// A fully connected layer: `inputs` weights and a bias for each output.
     Dense {
         inputs: usize,
         weights: Vec<f32>,
         biases: Vec<f32>,
     },
-    /// One constant for all columns, or one for each.
+    /// Element-wise arithmetic with one constant for all columns, or one per column.
     By(Arithmetic, Vec<f32>),
     Relu,
     Each(fn(f32) -> f32),
@@ -44,7 +44,7 @@ pub struct Network {
     widest: usize,
 }
 
-/// The parts of a file that `onnx` passes over.
+/// The parts of an ONNX file that the `onnx` module skips: the weights.
 #[derive(Message)]
 struct File {
     #[prost(message, optional, tag = "7")]
@@ -72,7 +72,7 @@ struct Constant {
 }
 
 impl Constants {
-    /// The shape and the values of a constant of floats.
+    /// Returns the shape and values of a float constant.
     fn get(&self, name: &str) -> Option<(Vec<usize>, Vec<f32>)> {
         let found = self.initializer.iter().find(|it| it.name == name && Kind::of(it.data_type) == Kind::Float32)?;
         let raw = found.raw_data.as_chunks().0.iter().copied().map(f32::from_le_bytes);
@@ -82,7 +82,7 @@ impl Constants {
         (length == values.len() && length > 0).then_some((shape, values))
     }
 
-    /// A constant that is the same for all rows.
+    /// Returns a constant that is broadcast to all rows: one value, or `width` values.
     fn row(&self, name: &str, width: usize) -> Option<Vec<f32>> {
         let (shape, values) = self.get(name)?;
         (matches!(shape[..], [] | [_] | [1, _]) && [1, width].contains(&values.len())).then_some(values)
@@ -104,7 +104,8 @@ impl Constants {
 }
 
 impl Network {
-    /// None: the graph is another one, or too large. `input`: its one input, a matrix of floats with `inputs` columns.
+    /// Parses a dense network. None if the graph is not one or is too large. `input` names its only input, a float
+    /// matrix with `inputs` columns.
     pub fn parse(bytes: &[u8], graph: &onnx::Graph, input: &str, inputs: usize) -> Option<Network> {
         let constants = File::decode(Some(bytes).filter(|bytes| bytes.len() <= FILE_BYTES_MAX)?).ok()?.graph?;
         let (mut network, mut last) = (Network { layers: Vec::new(), inputs, outputs: inputs, widest: inputs }, input);
@@ -133,7 +134,7 @@ impl Network {
         (has_dense && matches!(&graph.output[..], [output] if output.name == last)).then_some(network)
     }
 
-    /// `FUSED`: the processor multiplies and adds in one instruction.
+    /// Runs the network. `FUSED` selects fused multiply-add instructions.
     #[inline(always)]
     fn run<const FUSED: bool>(&self, values: &[f32], out: &mut [f32]) {
         let (mut from, mut to) = (vec![[0.0; ROWS]; self.widest], vec![[0.0; ROWS]; self.widest]);
@@ -184,7 +185,7 @@ fn dense<const FUSED: bool>(from: &[Lane], weights: &[f32], biases: &[f32], to: 
     }
 }
 
-/// Applies a layer that changes each value by itself.
+/// Applies an element-wise layer.
 #[inline(always)]
 fn change(layer: &Layer, lanes: &mut [Lane]) {
     match layer {
@@ -199,7 +200,7 @@ fn change(layer: &Layer, lanes: &mut [Lane]) {
                 }
             }
         }
-        // NaN stays NaN.
+        // Not `max`, so that NaN stays NaN.
         Layer::Relu => {
             lanes.as_flattened_mut().iter_mut().for_each(|value| *value = if *value < 0.0 { 0.0 } else { *value })
         }

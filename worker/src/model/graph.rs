@@ -1,5 +1,5 @@
-//! An ONNX file: read, checked for what cannot run or is known to be computed wrongly, and handed to the engine that
-//! runs it: `rows` or `dense` where they have all operators, else tract.
+//! Reads an ONNX file, rejects what cannot run or is known to be miscomputed, and selects the engine: `rows` or `dense`
+//! if they support all operators, otherwise tract.
 
 use super::dense::Network;
 use super::rows::Chain;
@@ -11,7 +11,7 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Runs of these give wrong results in tract, or do not load: refused by name, with what to do instead.
+/// Operators that tract miscomputes or cannot load, each with the alternative to suggest in the error.
 const REFUSED: [(&str, &str); 4] = [
     ("QLinearAdd", "export without quantising additions"),
     ("QLinearSoftmax", "export with Softmax in floats"),
@@ -24,7 +24,7 @@ pub struct Graph {
     pub inputs: Vec<Port>,
     /// Names of the outputs, in the file's order.
     pub outputs: Vec<String>,
-    /// crc32 and length of the file.
+    /// The CRC32 and length of the file.
     pub digest: String,
 }
 
@@ -34,9 +34,9 @@ enum Engine {
     Tract(Box<super::tract::Engine>),
 }
 
-/// A graph that is ready for inputs of certain shapes.
+/// A model graph compiled for specific input shapes.
 pub enum Plan {
-    /// It takes any number of rows.
+    /// Runs on the built-in engine, for any number of rows.
     Rows(Arc<Chain>),
     #[cfg(feature = "onnx")]
     Tract(super::tract::Plan),
@@ -60,7 +60,7 @@ impl Plan {
     }
 }
 
-/// A graph's input. Unknown dimensions are None.
+/// An input of a model graph. Unknown dimensions are None.
 #[derive(Clone, Debug)]
 pub struct Port {
     pub name: String,
@@ -69,7 +69,7 @@ pub struct Port {
 }
 
 impl Port {
-    /// `f32 [N, 6]`: for messages.
+    /// Formats the input for error messages: its name and a type such as `f32 [N, 6]`.
     pub fn shown(&self) -> String {
         format!("`{}` {}", self.name, shown(self.kind, self.shape.as_deref()))
     }
@@ -123,7 +123,7 @@ impl Graph {
         Ok(Graph { engine, inputs, outputs, digest })
     }
 
-    /// A plan for this many rows, or for any number. `shapes`: of the inputs, behind the row axis.
+    /// Compiles the graph for `rows` rows, or for any number if None. `shapes` are the input shapes without the row axis.
     pub fn plan(&self, rows: Option<usize>, shapes: &[Vec<usize>]) -> std::result::Result<Plan, String> {
         match &self.engine {
             Engine::Rows(chain) => {
@@ -164,7 +164,7 @@ fn other_engine(_: &[u8], graph: &onnx::Graph) -> std::result::Result<Engine, St
     Err(Error::not_built(&what).message)
 }
 
-/// Names the first thing in the graph that no engine runs.
+/// Returns an error for the first part of the graph that no engine supports.
 fn refuse(graph: &onnx::Graph) -> std::result::Result<(), String> {
     if let Some(tensor) = graph.initializer.iter().find(|tensor| tensor.data_location == 1) {
         return Err(format!("keeps `{}` in another file; save the model as one file", tensor.name));

@@ -1,12 +1,12 @@
-//! The operators of the graphs that EdgeFlow's learners write, besides those of `rows`. With them a learned model runs in builds
-//! without tract.
+//! The ONNX operators that EdgeFlow's learners export in addition to those in `rows`. They let a learned model run in
+//! builds without tract.
 
 use super::onnx;
 use super::rows::{Columns, Parsed, RowOp};
 use super::tensor::{Kind, Tensor, Values};
 use std::sync::Arc;
 
-/// None: another operator, or one of these in a form that no learner writes.
+/// Parses a node. None for other operators, and for forms of these that no learner exports.
 pub fn operator(node: &onnx::Node) -> Option<Parsed> {
     let each = |name, function| Some(Ok(Arc::new(Each { name, function }) as Arc<dyn RowOp>));
     match (node.op_type.as_str(), &node.input[..]) {
@@ -42,10 +42,10 @@ impl RowOp for Each {
 
 #[derive(Debug)]
 struct Linear {
-    /// A row for each class or target.
+    /// One row of coefficients per class or target.
     coefficients: Vec<f32>,
     intercepts: Vec<f32>,
-    /// None: a regressor.
+    /// The class labels. None for a regressor.
     labels: Option<Values>,
     softmax: bool,
 }

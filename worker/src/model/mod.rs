@@ -1,10 +1,10 @@
 //! Inference: ONNX models, checked at plan time and run in batches.
 //!
-//! [`inspect`] is the planner's check of a `CREATE MODEL` against its file; a [`Runner`] is a loaded model, which all subtasks
-//! of a process share (`shared`). Versions from the registry are tried in a child process (`trial`), and change at barriers
-//! (`assigned`). `write` makes the files of learned models.
-//! Tree ensembles run here (`rows`, `trees`), all else by tract, with the feature `onnx`. What tract miscomputes is refused
-//! by name at plan time (`graph`).
+//! [`inspect`] is the planner's check of a `CREATE MODEL` against its file. A [`Runner`] is a loaded model, shared by
+//! all subtasks of a process (`shared`). Versions from the registry are test-loaded in a child process (`trial`) and
+//! switched at barriers (`assigned`). `write` exports learned models.
+//! Tree ensembles run on the built-in engine (`rows`, `trees`), other models on tract (feature `onnx`). Operators that
+//! tract miscomputes are refused at plan time (`graph`).
 //! A row with a NULL in any input has NULL in every output.
 
 use ef_proto::plan::Model;
@@ -39,10 +39,10 @@ pub use runner::{Runner, inspect};
 pub use tensor::{Tensor, Values};
 pub use write::{TreeNode, Writer};
 
-/// Rows per inference call unless `'onnx.batch-rows'` says otherwise.
+/// The default of `'onnx.batch-rows'`: rows per inference call.
 pub const BATCH_ROWS_DEFAULT: u32 = 1024;
 
-/// The planner's view of this module, for whoever links planner and worker together.
+/// The model check that the planner calls, for binaries that link both planner and worker.
 pub struct Inspector;
 
 impl Inspector {

@@ -1,7 +1,7 @@
-//! The part of the ONNX file format that is looked at here: graph, nodes with their attributes, inputs and outputs.
-//! Weights are passed over; the engine that runs them reads them itself.
+//! The subset of the ONNX file format that EdgeFlow inspects: the graph, its nodes with their attributes, inputs and
+//! outputs. Weights are skipped; the engine that runs the model reads them itself.
 
-/// The producer of the files that EdgeFlow's learners write.
+/// The ONNX producer name in the files that EdgeFlow's learners write.
 pub const PRODUCER: &str = "EdgeFlow";
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -78,12 +78,12 @@ pub struct Attribute {
     pub r#type: i32,
 }
 
-/// An initializer, without its values.
+/// An ONNX initializer (a constant tensor), without its values.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Constant {
     #[prost(string, tag = "8")]
     pub name: String,
-    /// 1: the values are in another file.
+    /// 1 if the values are stored in an external file.
     #[prost(int32, tag = "14")]
     pub data_location: i32,
 }
@@ -96,7 +96,7 @@ pub struct Value {
     pub r#type: Option<Type>,
 }
 
-/// None: a sequence, a map or another type that is no tensor.
+/// An ONNX value type. `tensor` is None for a sequence, a map or another non-tensor type.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Type {
     #[prost(message, optional, tag = "1")]
@@ -117,7 +117,7 @@ pub struct Shape {
     pub dim: Vec<Dimension>,
 }
 
-/// A length, or a name for one that is not known.
+/// An ONNX tensor dimension: a fixed length, or a symbolic name.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Dimension {
     #[prost(int64, optional, tag = "1")]
@@ -127,7 +127,7 @@ pub struct Dimension {
 }
 
 impl Node {
-    /// For messages: its name, or what it writes.
+    /// Formats the node for error messages: its name, or else its first output.
     pub fn shown(&self) -> String {
         let name = if self.name.is_empty() { self.output.first().map_or("", String::as_str) } else { &self.name };
         format!("`{name}`")

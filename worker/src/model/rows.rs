@@ -1,5 +1,6 @@
-//! Operators that work row by row, and graphs made of nothing else: trees with what tools put around them. They run
-//! here, for any number of rows, in every build; the same operators stand in larger graphs that tract runs.
+//! Row-wise ONNX operators, and graphs that consist only of them: tree ensembles with the pre- and post-processing that
+//! exporters add. They run in every build, for any number of rows. The same operators are also used in larger graphs
+//! that tract runs.
 
 use super::tensor::{Kind, Tensor, Values};
 use super::trees::Trees;
@@ -9,15 +10,15 @@ use std::collections::HashMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-/// A function of one tensor whose first axis is the row.
+/// A row-wise ONNX operator with one input tensor, whose first axis is the row.
 pub trait RowOp: Debug + Send + Sync + 'static {
     fn name(&self) -> &'static str;
-    /// Type (None: the input's) and shape of each output.
+    /// The element type (None: same as the input) and shape of each output.
     fn outputs(&self) -> Vec<(Option<Kind>, Columns)>;
     fn eval(&self, input: &Tensor) -> Result<Vec<Tensor>, String>;
 }
 
-/// What an output has behind its row axis.
+/// The shape of an operator's output, without the row axis.
 #[derive(Debug, Clone, Copy)]
 pub enum Columns {
     None,
@@ -31,7 +32,7 @@ pub const NAMES: [&str; 6] =
 
 pub type Parsed = Result<Arc<dyn RowOp>, String>;
 
-/// None: another operator.
+/// Parses a node. None if its operator is not implemented in this module.
 pub fn operator(node: &onnx::Node) -> Option<Parsed> {
     fn shared(op: impl RowOp) -> Arc<dyn RowOp> {
         Arc::new(op)
@@ -41,30 +42,31 @@ pub fn operator(node: &onnx::Node) -> Option<Parsed> {
         "Scaler" => Ok(shared(scaler(node))),
         "Imputer" => imputer(node).map(shared),
         "LabelEncoder" => label_encoder(node).map(shared),
-        // A list of maps from label to probability: the probabilities as they are, in the order of the labels.
+        // `ZipMap` would build maps from label to probability; pass the probabilities through instead, in label order.
         "ZipMap" => Ok(shared(Same)),
         _ => return None,
     })
 }
 
-/// A graph whose nodes are all of this module.
+/// A model graph that consists only of row-wise operators, run by the built-in engine.
 #[derive(Debug)]
 pub struct Chain {
     steps: Vec<Step>,
     inputs: usize,
-    /// Places of the graph's outputs.
+    /// The tensor indexes of the graph's outputs.
     outputs: Vec<usize>,
 }
 
 #[derive(Debug)]
 struct Step {
     op: Arc<dyn RowOp>,
-    /// Place of what it reads: inputs first, then the outputs of the steps in order.
+    /// The index of the step's input tensor. The graph's inputs come first, then the outputs of the steps in order.
     from: usize,
 }
 
 impl Chain {
-    /// None: another engine is needed. `is_learned`: a learner has written the graph, which may have operators of `linear`.
+    /// Builds the chain. None if the graph needs another engine. `is_learned`: a learner exported the graph, so it may
+    /// use the operators of `linear`.
     pub fn new(graph: &onnx::Graph, inputs: &[String], is_learned: bool) -> Option<Result<Chain, String>> {
         let is_ours = |node: &onnx::Node| node.input.len() == 1 && NAMES.contains(&node.op_type.as_str());
         let learned =
@@ -75,7 +77,7 @@ impl Chain {
         Some(Chain::build(graph, inputs, &|node| operator(node).or_else(|| learned(node))))
     }
 
-    /// A graph that is one operator, with one output.
+    /// Creates a chain of one operator with one output.
     pub fn of(op: impl RowOp) -> Chain {
         Chain { steps: vec![Step { op: Arc::new(op), from: 0 }], inputs: 1, outputs: vec![1] }
     }
@@ -138,7 +140,7 @@ impl RowOp for Same {
     }
 }
 
-/// Each value by its column: one parameter for all columns, or one each.
+/// An element-wise operator with one parameter for all columns, or one per column.
 #[derive(Debug)]
 enum ByColumn {
     Scale { offset: Vec<f32>, scale: Vec<f32> },
@@ -195,11 +197,11 @@ fn imputer(node: &onnx::Node) -> Result<ByColumn, String> {
     Ok(ByColumn::Impute { replaced: node.attribute("replaced_value_float").map_or(f32::NAN, |a| a.f), with })
 }
 
-/// A lookup; keys by their text, which is exact for integers and floats too.
+/// A lookup table. Keys are compared as strings, which is also exact for integers and floats.
 #[derive(Debug)]
 struct LabelEncoder {
     positions: HashMap<String, usize>,
-    /// The values, the default last.
+    /// The mapped values, followed by the default.
     values: Values,
 }
 

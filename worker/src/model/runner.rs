@@ -1,8 +1,8 @@
 //! A model at plan time ([`inspect`]) and at run time ([`Runner`]).
 //!
-//! A runner holds plans for a few batch sizes and pads the last rows of a call to the smallest that holds them, so
-//! that a window of ten rows does not pay for a thousand. Each plan has its own copy of the weights, so a large version of
-//! the registry has one plan for any number of rows.
+//! A runner holds plans for a few batch sizes and pads the last rows of a call to the smallest size that fits, so that
+//! a window of ten rows does not cost as much as a thousand. Each plan has its own copy of the weights, so a large
+//! registry version gets a single plan for any number of rows.
 
 use super::BATCH_ROWS_DEFAULT;
 use super::binding::{self, Bound, Column, Feed};
@@ -16,7 +16,7 @@ use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// A version with a larger file has one plan.
+/// A model version with a larger file gets only one plan.
 const SMALL_FILE_BYTES: usize = 1 << 20;
 
 /// Checks the file against the declared columns by building it and running one row of zeros.
@@ -42,11 +42,11 @@ pub fn inspect(path: &Path, inputs: &Schema, outputs: &Schema, options: &BTreeMa
     })
 }
 
-/// A graph that fits the declared columns.
+/// A model graph that was validated against the declared columns.
 struct Checked {
     graph: Graph,
     feed: Feed,
-    /// Of the inputs, behind the row axis.
+    /// The input shapes, without the row axis.
     shapes: Vec<Vec<usize>>,
     bounds: Vec<Bound>,
 }
@@ -66,14 +66,14 @@ impl Checked {
         Ok(Checked { graph, feed, shapes, bounds })
     }
 
-    /// A plan that has run once. `rows` None: for any number of rows.
+    /// Compiles a plan and warms it up. If `rows` is None, it accepts any number of rows.
     fn plan(&self, rows: Option<usize>) -> std::result::Result<Plan, String> {
         let plan = self.graph.plan(rows, &self.shapes)?;
         warm_up(&self.graph, &self.shapes, &plan, rows.unwrap_or(2))?;
         Ok(plan)
     }
 
-    /// The graph has its rows fixed to one.
+    /// Whether the graph's batch size is fixed at one row.
     fn single(&self) -> bool {
         self.graph.inputs.iter().any(|port| port.shape.as_ref().is_some_and(|shape| shape.first() == Some(&Some(1))))
     }
@@ -86,11 +86,11 @@ fn check_rows(graph: &Graph) -> std::result::Result<(), String> {
     }
 }
 
-/// Rows of zeros for each input.
+/// Creates an all-zero tensor of `rows` rows for each input.
 fn zeros(ports: &[Port], shapes: &[Vec<usize>], rows: usize) -> std::result::Result<Vec<Tensor>, String> {
     let zeros = ports.iter().zip(shapes).map(|(port, rest)| {
         let shape = [rows].into_iter().chain(rest.iter().copied()).collect();
-        Tensor::zeros(port.kind, shape).ok_or_else(|| format!("input {} is of no type that has a zero", port.shown()))
+        Tensor::zeros(port.kind, shape).ok_or_else(|| format!("input {} has a type without a zero value", port.shown()))
     });
     zeros.collect()
 }
@@ -107,13 +107,13 @@ fn warm_up(
     Ok(found.into_iter().map(|tensor| (tensor.values.kind(), tensor.shape)).collect())
 }
 
-/// An assertion that a file trips while it is loaded is the file's fault.
+/// Runs `load`, and reports a panic in it as an invalid model file.
 fn caught<T>(load: impl FnOnce() -> std::result::Result<T, String>) -> Result<T> {
     let loaded = std::panic::catch_unwind(std::panic::AssertUnwindSafe(load));
     loaded.unwrap_or_else(|_| Err("the graph is inconsistent".into())).map_err(Error::invalid)
 }
 
-/// The inputs and outputs of a file, for people. It is run with a row of zeros, if the shapes of its inputs are known.
+/// Describes a model file's inputs and outputs for users. If the input shapes are known, the model is run on a row of zeros.
 pub fn signature(file: &[u8]) -> Result<String> {
     caught(|| {
         let graph = Graph::decode(file).map_err(|what| format!("the file {what}"))?;
@@ -134,7 +134,7 @@ pub fn signature(file: &[u8]) -> Result<String> {
     })
 }
 
-/// It keeps nothing of the file but its plans.
+/// A loaded model, ready for inference. It retains only the compiled plans, not the file.
 pub struct Runner {
     name: String,
     ports: Vec<Port>,
@@ -149,11 +149,11 @@ pub struct Runner {
 }
 
 impl Runner {
-    /// Loads the file that was checked at plan time, and no other, and warms it up.
+    /// Loads and warms up the model. Fails if the file is not the one checked at plan time.
     pub fn load(model: &Model) -> Result<Runner> {
         let graph = match carried::bytes(&model.digest) {
             Some(bytes) => {
-                let what = || format!("model `{}` inside this program", model.name);
+                let what = || format!("model `{}` inside this standalone binary", model.name);
                 Graph::decode(&bytes.invalid(what)?).invalid(what)?
             }
             None => Graph::read(Path::new(&model.path))?,
@@ -168,7 +168,7 @@ impl Runner {
             .map_err(|what| Error::invalid(format!("model `{}`: {what}", model.name)))
     }
 
-    /// Loads a version of the registry for the declared columns.
+    /// Loads a model version from the registry and binds it to the declared columns.
     pub fn of_version(model: &Model, file: &[u8]) -> Result<Runner> {
         caught(|| {
             let graph = Graph::decode(file).map_err(|what| format!("the file {what}"))?;
@@ -192,7 +192,7 @@ impl Runner {
         sizes.dedup();
         let plans = match (is_large && most > 1).then(|| checked.plan(None)) {
             Some(Ok(plan)) => vec![(most, plan)],
-            // Some graphs compute with their number of rows, which tract then has to know.
+            // Some graphs use their row count in computations, so tract needs a fixed batch size.
             _ => sizes
                 .into_iter()
                 .map(|size| Ok((size, checked.plan(Some(size))?)))
@@ -212,18 +212,18 @@ impl Runner {
         })
     }
 
-    /// Runs the largest batch, with zeros.
+    /// Runs a batch of zeros of the maximum size.
     pub fn run_full_batch(&self) -> Result<()> {
         let (rows, plan) = &self.plans[self.plans.len() - 1];
         caught(|| plan.run(zeros(&self.ports, &self.shapes, *rows)?).map(drop))
     }
 
-    /// All outputs of a graph that has one input and takes any number of rows.
+    /// Runs a graph that has one input and accepts any number of rows, and returns all outputs.
     pub fn run(&self, input: Tensor) -> Result<Vec<Tensor>> {
         self.plans[0].1.run(vec![input]).map_err(Error::invalid)
     }
 
-    /// Each output of the graph for one row of numbers, by its name.
+    /// Runs one row of numbers and returns each graph output with its name.
     pub fn outputs_of(&self, row: &[f64]) -> Result<Vec<(String, Vec<serde_json::Value>)>> {
         use super::tensor::Values;
         let column = |value: &f64| std::sync::Arc::new(arrow_array::Float64Array::from(vec![*value])) as ArrayRef;
@@ -241,7 +241,7 @@ impl Runner {
         Ok(self.names.iter().cloned().zip(outputs.into_iter().map(values)).collect())
     }
 
-    /// The declared outputs for `rows` rows of the declared inputs.
+    /// Runs inference on `rows` rows of the declared inputs and returns the declared output columns.
     pub fn predict(&self, args: &[ArrayRef], rows: usize) -> Result<Vec<ArrayRef>> {
         let valid = binding::complete(args);
         let mut columns = self.outputs.iter().map(Column::new).collect::<Result<Vec<_>>>()?;

@@ -1,5 +1,5 @@
-//! The models that this process has loaded. All subtasks and jobs that score with one file and the same columns share one
-//! [`Runner`], which goes with its last user.
+//! The models that this process has loaded. All subtasks and jobs that use the same file and columns share one
+//! [`Runner`], which is freed with its last user.
 
 use super::runner::Runner;
 use crate::connector::sync::lock;
@@ -12,14 +12,14 @@ static LOADED: Mutex<Vec<(Model, Weak<Runner>)>> = Mutex::new(Vec::new());
 /// One model is loaded at a time: loading takes several times the memory of the file.
 static LOADING: Mutex<()> = Mutex::new(());
 
-/// `model` with the digest of its file.
+/// Returns the runner for `model` if it is loaded. `model` must contain its file's digest.
 pub fn find(model: &Model) -> Option<Arc<Runner>> {
     let mut loaded = lock(&LOADED);
     loaded.retain(|(_, runner)| runner.strong_count() > 0);
     loaded.iter().filter(|(known, _)| known == model).find_map(|(_, runner)| runner.upgrade())
 }
 
-/// Calls `load` unless the model is loaded. Blocks.
+/// Returns the shared runner, calling `load` if the model is not loaded yet. Blocking.
 pub fn find_or(model: &Model, load: impl FnOnce() -> Result<Runner>) -> Result<Arc<Runner>> {
     if let Some(runner) = find(model) {
         return Ok(runner);

@@ -1,4 +1,4 @@
-//! Tensors as they go into a model and come out of it, whatever engine runs it.
+//! The input and output tensors of a model, independent of the engine that runs it.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -11,12 +11,12 @@ pub enum Kind {
     Int64,
     Boolean,
     Text,
-    /// By its number in the ONNX format.
+    /// Any other element type, by its ONNX type number.
     Other(i32),
 }
 
 impl Kind {
-    /// By the ONNX number of an element type.
+    /// Converts an ONNX element type number.
     pub fn of(number: i32) -> Kind {
         match number {
             1 => Kind::Float32,
@@ -33,7 +33,7 @@ impl Kind {
         matches!(self, Kind::Float32 | Kind::Float64)
     }
 
-    /// A column of numbers can become a tensor of these.
+    /// Whether a numeric column can be converted to a tensor of this type.
     pub const fn is_number(self) -> bool {
         matches!(self, Kind::Float32 | Kind::Float64 | Kind::Int32 | Kind::Int64)
     }
@@ -70,14 +70,14 @@ pub enum Values {
     Text(Vec<String>),
 }
 
-/// The values row by row; the first axis is the row.
+/// A tensor in row-major order; the first axis is the row.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Tensor {
     pub shape: Vec<usize>,
     pub values: Values,
 }
 
-/// `values` of any other type of numbers as `$to`.
+/// Casts `values` of any numeric type to `$to`.
 macro_rules! cast {
     ($values:expr, $to:ty) => {
         Cow::Owned(match $values {
@@ -114,7 +114,7 @@ impl Values {
         }
     }
 
-    /// Numbers as `kind`, which is one of numbers.
+    /// Converts numbers to `kind`, which must be numeric.
     pub fn of_numbers(kind: Kind, values: Vec<f64>) -> Values {
         match kind {
             Kind::Float32 => Values::Float32(values.iter().map(|v| *v as f32).collect()),
@@ -124,7 +124,7 @@ impl Values {
         }
     }
 
-    /// None: text. Likewise below.
+    /// Returns the values as `f32`, or None for strings. The following accessors do the same for their types.
     pub fn float32(&self) -> Option<Cow<'_, [f32]>> {
         Some(if let Values::Float32(values) = self { Cow::Borrowed(values) } else { cast!(self, f32) })
     }
@@ -159,11 +159,11 @@ impl Values {
 
 impl Tensor {
     pub fn new(shape: Vec<usize>, values: Values) -> Tensor {
-        assert_eq!(shape.iter().product::<usize>(), values.len(), "a tensor has as many values as its shape says");
+        assert_eq!(shape.iter().product::<usize>(), values.len(), "a tensor's length matches its shape");
         Tensor { shape, values }
     }
 
-    /// All zeros. None: nothing is zero in this type.
+    /// Creates a tensor of zeros. None if the type has no zero value.
     pub fn zeros(kind: Kind, shape: Vec<usize>) -> Option<Tensor> {
         let len = shape.iter().product();
         let values = match kind {
@@ -175,7 +175,7 @@ impl Tensor {
         Some(Tensor { shape, values })
     }
 
-    /// Values behind the row axis.
+    /// The number of values per row.
     pub fn width(&self) -> usize {
         self.shape.iter().skip(1).product()
     }

@@ -1,4 +1,4 @@
-//! Small models made here, against their arithmetic done by hand.
+//! Tests small generated models against precomputed results.
 
 use super::*;
 use arrow_array::cast::AsArray;
@@ -47,7 +47,8 @@ fn node(op: &str, inputs: &[&str], outputs: &[&str], attributes: &[(&str, Value)
     }
 }
 
-/// One split `x[0] <= 5` and two leaves of class 0 with these weights; as skl2onnx and xgboost write binary models.
+/// A tree with one split `x[0] <= 5` and two leaves of class 0 with these weights, the way skl2onnx and xgboost export
+/// binary models.
 fn stump(op: &str, weights: [f32; 2], transform: &str, more: &[(&str, Value)]) -> Node {
     let leaf = if op == "TreeEnsembleClassifier" { "class" } else { "target" };
     let mut stump = node(
@@ -205,7 +206,7 @@ fn an_array_column_is_checked_row_by_row() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused_with_what_would_be_accepted() {
+fn mismatched_columns_are_refused_with_the_accepted_types() {
     let labels = || ("classlabels_int64s", Value::Ints(&[0, 1]));
     let stump = || stump("TreeEnsembleClassifier", [0.0, 1.0], "NONE", &[labels()]);
     let file = write(vec![stump()], matrix(2), &["label", "probabilities"]);

@@ -1,5 +1,5 @@
-//! Graphs that tract runs: networks, linear models, and what mixes them with the operators of `rows`, which take the
-//! place of tract's own.
+//! Runs graphs with tract: networks, linear models, and graphs that mix them with the operators of `rows`, which
+//! replace tract's own implementations.
 
 use super::onnx;
 use super::rows::{self, Columns, RowOp};
@@ -22,7 +22,7 @@ pub struct Plan {
 }
 
 impl Engine {
-    /// `graph`: what `bytes` hold, for messages.
+    /// Creates the engine. `graph` is the decoded form of `bytes`, used for error messages.
     pub fn new(bytes: &[u8], graph: &onnx::Graph) -> std::result::Result<Engine, String> {
         let mut onnx = tract_onnx::onnx().with_ignore_value_info(true);
         for name in rows::NAMES {
@@ -33,7 +33,8 @@ impl Engine {
         Ok(Engine { proto, onnx })
     }
 
-    /// A plan for this many rows, or for any number, of inputs with these types and these shapes behind the row axis.
+    /// Compiles a plan for `rows` rows, or for any number if None. `kinds` and `shapes` describe the inputs, without
+    /// the row axis.
     pub fn plan(
         &self,
         kinds: &[Kind],
@@ -49,17 +50,17 @@ impl Engine {
                 model.set_input_fact(i, InferenceFact::dt_shape(datum_type(*kind)?, shape))?;
             }
             if rows.is_none() {
-                // The file has a name of its own for the number of rows.
+                // Clear the output shapes: the file uses its own symbol for the row count.
                 (0..model.outputs.len()).try_for_each(|i| model.set_output_fact(i, InferenceFact::default()))?;
             }
             Ok(Plan { model: model.into_optimized()?.into_runnable()?, takes_any_rows: rows.is_none() })
         };
-        // A malformed graph may trip an assertion inside the library; at plan time that is the file's fault.
+        // A malformed graph may trip an assertion inside tract; report that as an invalid file.
         std::panic::catch_unwind(std::panic::AssertUnwindSafe(build))
             .map_err(|_| "the graph is inconsistent".to_string())?
             .map_err(|e| {
                 let causes: Vec<String> = e.chain().map(|cause| cause.to_string()).collect();
-                // The outer contexts name the node, the innermost cause says what is wrong with it.
+                // The outer contexts name the node; the innermost cause describes the error.
                 match &causes[..] {
                     [outer, .., inner] => format!("{outer}: {inner}"),
                     causes => causes.join(": "),
@@ -80,7 +81,7 @@ impl Plan {
     }
 }
 
-/// Refuses the first operator that tract does not have.
+/// Returns an error for the first operator that tract does not support.
 fn known(graph: &onnx::Graph, onnx: &tract_onnx::Onnx) -> std::result::Result<(), String> {
     for node in &graph.node {
         let op = node.op_type.as_str();
@@ -143,7 +144,7 @@ fn from_tract(tensor: &Tensor) -> TractResult<Plain> {
     Ok(Plain::new(tensor.shape().to_vec(), found))
 }
 
-/// An operator of `rows` as one of tract's.
+/// Wraps an operator of `rows` as a tract operator.
 fn row_op(_: &ParsingContext, node: &NodeProto) -> TractResult<(Box<dyn InferenceOp>, Vec<String>)> {
     let node = onnx::Node::decode(&node.encode_to_vec()[..])?;
     let op = rows::operator(&node).context("registered by its name")?.map_err(|e| format_err!("{e}"))?;

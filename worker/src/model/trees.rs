@@ -19,7 +19,7 @@ enum Mode {
     Gt,
     Eq,
     Neq,
-    /// `yes..no` are its weights.
+    /// A leaf; `yes..no` is the range of its weights.
     Leaf,
 }
 
@@ -55,15 +55,15 @@ pub struct Trees {
     roots: Vec<u32>,
     /// (class or target, weight) of the leaves.
     weights: Vec<(u32, f32)>,
-    /// Features that a row must have.
+    /// The minimum number of features in a row.
     features: usize,
     aggregate: Aggregate,
     transform: Transform,
     base: Vec<f32>,
-    /// Scores summed per row: classes or targets; 1 for a binary classifier whose weights are all of one class.
+    /// The number of scores per row: classes or targets, or 1 for a binary classifier whose weights all belong to one class.
     scores: usize,
     output: Kind,
-    /// None: the trees compare for equality.
+    /// The branch-free form of the trees. None if they compare for equality.
     flat: Option<Flat>,
 }
 
@@ -164,7 +164,7 @@ impl Trees {
         }
         let index: HashMap<(i64, i64), u32> = (0..count).map(|i| ((tree_ids[i], node_ids[i]), i as u32)).collect();
         if index.len() != count {
-            return Err("a tree has two nodes of one id".into());
+            return Err("a tree has two nodes with the same id".into());
         }
         for i in 0..count {
             let mode = match modes[i].as_str() {
@@ -198,7 +198,7 @@ impl Trees {
                 self.roots.push(i as u32);
             }
         }
-        // Every walk must end: no node may be reached twice.
+        // Reject cycles, so that every traversal ends: no node may be reached twice.
         let mut seen = vec![false; count];
         let mut open = self.roots.clone();
         while let Some(i) = open.pop() {
@@ -232,7 +232,8 @@ impl Trees {
         }
     }
 
-    /// The scores of all rows, one row after the other. Rows pass each tree in blocks, which stay in the cache with it.
+    /// Computes the scores of all rows, in row-major order. Rows pass through each tree in blocks that stay in the
+    /// cache with the tree.
     fn scores(&self, input: &[f32], columns: usize) -> Vec<f32> {
         let none = match self.aggregate {
             Aggregate::Sum | Aggregate::Average => 0.0,
@@ -265,7 +266,7 @@ impl Trees {
             if self.aggregate == Aggregate::Average {
                 *score /= self.roots.len() as f32;
             } else if score.is_infinite() {
-                *score = 0.0; // no leaf said anything about this target
+                *score = 0.0; // no leaf has a weight for this target
             }
         }
         all
@@ -287,7 +288,7 @@ impl Trees {
         }
     }
 
-    /// Scores of the one class of a binary classifier → (winner, the probabilities of both).
+    /// Converts a binary classifier's single score to the winning class and both probabilities.
     fn binary(&self, score: f32, all_positive: bool) -> (usize, [f32; 2]) {
         let score = score + self.base.last().copied().unwrap_or(0.0);
         if all_positive && self.base.len() != 2 {
@@ -361,7 +362,7 @@ impl RowOp for Trees {
     }
 }
 
-/// onnxruntime's: exact at the far ends of both sides.
+/// The logistic function as onnxruntime computes it: accurate for large positive and negative inputs.
 fn logistic(x: f32) -> f32 {
     let y = 1.0 / (1.0 + (-x.abs()).exp());
     if x < 0.0 { 1.0 - y } else { y }

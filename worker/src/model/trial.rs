@@ -1,8 +1,9 @@
-//! A file from the registry is loaded in a child process before the worker loads it. A graph can ask for terabytes, recurse
-//! until the stack ends, or compute for hours; no handler in the same process survives that.
+//! Test-loads a registry model in a child process before the worker loads it. A graph can allocate terabytes, overflow
+//! the stack or compute for hours, and no handler in the same process survives that.
 //!
-//! The child is this program with [`VARIABLE`] set. It reads the declared columns and the file from standard input, and writes
-//! its answer to standard output. A program that never calls [`main`] has no children, and catches panics only.
+//! The child is the same binary with [`VARIABLE`] set. It reads the declared columns and the file from standard input,
+//! and writes its result to standard output. A binary that never calls [`main`] starts no child and only catches
+//! panics.
 
 use super::runner::{Runner, signature};
 use crate::error::{Context, Error, Result};
@@ -15,25 +16,25 @@ use std::time::Duration;
 
 const VARIABLE: &str = "EDGEFLOW_MODEL_TRIAL";
 
-/// The child may take this much memory, and a multiple of the file.
+/// The child's memory limit is this much plus `MEMORY_FILES` times the file size.
 const MEMORY_BYTES: u64 = 512 << 20;
 const MEMORY_FILES: u64 = 10;
 
-/// Processor time of the child. The machine may be busy, so the clock does not count.
+/// The child's CPU time limit. Wall time is not limited, because the machine may be busy.
 const SECONDS: u64 = 60;
 
-/// Between two looks at the child's memory.
+/// The interval at which the child's memory use is checked.
 const LOOK: Duration = Duration::from_millis(2);
 
-/// An answer fits into a pipe, so the child ends before it is read.
+/// The child's output must fit into a pipe buffer, because it is read only after the child exits.
 const ANSWER_CHARS_MAX: usize = 900;
 
-/// The exit code of a child whose answer says what is wrong with the file.
+/// The exit code of a child that rejects the file; its output is the error message.
 const REFUSED: u8 = 3;
 
 static HAS_MAIN: AtomicBool = AtomicBool::new(false);
 
-/// To be called first in a program's `main`. Some: this process was the child, and is to exit.
+/// Must be called first in a binary's `main`. Returns an exit code if this process was the trial child and should exit.
 pub fn main() -> Option<ExitCode> {
     HAS_MAIN.store(true, Ordering::Relaxed);
     std::env::var_os(VARIABLE)?;
@@ -41,7 +42,7 @@ pub fn main() -> Option<ExitCode> {
         // SAFETY: the pointer is to a live value.
         unsafe { libc::setrlimit(resource, &libc::rlimit { rlim_cur: most, rlim_max: most }) };
     }
-    // When the machine runs out of memory first, the kernel is to end this process and not the worker.
+    // If the machine runs out of memory first, the kernel should kill this process rather than the worker.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     let mut input = Vec::new();
     let answer = std::io::stdin().read_to_end(&mut input).unavailable(|| "standard input".into()).and_then(|_| {
@@ -52,7 +53,7 @@ pub fn main() -> Option<ExitCode> {
     });
     let (text, code) = answer.map_or_else(|error| (error.message, REFUSED), |text| (text, 0));
     let text: String = text.chars().take(ANSWER_CHARS_MAX).collect();
-    // A parent that has ended needs no answer.
+    // Write errors are ignored: the parent has already exited.
     let _ = std::io::stdout().write_all(text.as_bytes()).and_then(|()| std::io::stdout().flush());
     Some(ExitCode::from(code))
 }
@@ -64,7 +65,8 @@ fn run(model: Option<&Model>, file: &[u8]) -> Result<String> {
     }
 }
 
-/// Loads the file for the declared columns, and runs a batch. Without columns the answer is the graph's inputs and outputs.
+/// Loads the file for the declared columns and runs a batch. Without columns, returns a description of the graph's
+/// inputs and outputs.
 pub fn check(model: Option<&Model>, file: &[u8]) -> Result<String> {
     if !HAS_MAIN.load(Ordering::Relaxed) {
         return run(model, file);
@@ -79,7 +81,7 @@ pub fn check(model: Option<&Model>, file: &[u8]) -> Result<String> {
     let mut child = command.spawn().unavailable(failed)?;
     let model = model.map(Model::encode).unwrap_or_default();
     if let Some(mut input) = child.stdin.take() {
-        // A child that has ended early shows that in its status.
+        // Write errors are ignored: a child that exited early shows that in its status.
         let _ =
             [&(model.len() as u32).to_le_bytes()[..], &model, file].iter().try_for_each(|part| input.write_all(part));
     }
@@ -92,16 +94,16 @@ pub fn check(model: Option<&Model>, file: &[u8]) -> Result<String> {
     match (status.code(), status.signal()) {
         (Some(0), _) => Ok(answer),
         (Some(code), _) if code == i32::from(REFUSED) => Err(Error::invalid(answer)),
-        // Ctrl-C, or the end of the service: the file is not to blame.
+        // Ctrl-C or a service shutdown: the model file is not the cause.
         (_, Some(libc::SIGINT | libc::SIGTERM | libc::SIGHUP)) => Err(status).unavailable(failed),
         _ => Err(Error::invalid(format!(
-            "the model has ended the process that tried it ({status}): it needs more memory than there is, or more than {SECONDS} s \
-             for a batch, or its graph is damaged"
+            "the model has ended the process that tried it ({status}): it needs more memory than is \
+             available, or more than {SECONDS} s for a batch, or its graph is damaged"
         ))),
     }
 }
 
-/// None: the child has taken too much memory, and was killed.
+/// Waits for the child to exit. None if it exceeded the memory limit and was killed.
 fn wait(child: &mut Child, most_bytes: u64) -> std::io::Result<Option<ExitStatus>> {
     // SAFETY: sysconf reads a constant of the system.
     let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u64;

@@ -6,7 +6,7 @@ use prost::Message;
 
 const ML: &str = "ai.onnx.ml";
 
-// Types of elements, and of attributes.
+// ONNX type numbers of tensor elements and of attributes.
 const FLOAT: i32 = 1;
 const INT64: i32 = 7;
 const STRING: i32 = 8;
@@ -22,7 +22,7 @@ pub struct Writer {
     last: String,
 }
 
-/// A node of a tree. Children are positions in the tree, and stand after their parent: onnxruntime needs that order.
+/// A decision tree node. Children are indexes into the tree and must follow their parent, as onnxruntime requires.
 pub enum TreeNode {
     Leaf(f32),
     /// A value below the threshold goes to `yes`.
@@ -53,7 +53,7 @@ fn int(name: &str, i: usize) -> Attribute {
     Attribute { name: name.into(), i: i as i64, r#type: OF_INT, ..Attribute::default() }
 }
 
-/// A tensor of any number of rows.
+/// Declares a tensor with a dynamic number of rows.
 fn value(name: &str, elem_type: i32, columns: Option<usize>) -> Value {
     let rows = Dimension { value: None, name: Some("N".into()) };
     let columns = columns.map(|columns| Dimension { value: Some(columns as i64), name: None });
@@ -75,7 +75,7 @@ impl Writer {
         self.graph.node.last_mut().expect("it was just added")
     }
 
-    /// `(value - offset) * scale`, by column.
+    /// Appends a node that computes `(value - offset) * scale` for each column.
     pub fn scale(&mut self, offsets: impl IntoIterator<Item = f64>, scales: impl IntoIterator<Item = f64>) {
         self.node(ML, "Scaler", vec![floats("offset", offsets), floats("scale", scales)]);
     }
@@ -93,14 +93,14 @@ impl Writer {
         self.node("", "Log", vec![]);
     }
 
-    /// A column for each intercept, whose coefficients follow each other.
+    /// Appends a linear layer with one output column per intercept. `coefficients` are grouped by output.
     pub fn linear(&mut self, coefficients: &[f64], intercepts: &[f64]) {
         let mut attributes = linear(coefficients, intercepts);
         attributes.push(int("targets", intercepts.len()));
         self.node(ML, "LinearRegressor", attributes);
     }
 
-    /// One column: the sum of `base` and the trees.
+    /// Appends a tree ensemble with one output column: the sum of `base` and the trees.
     pub fn trees(&mut self, trees: &[Vec<TreeNode>], base: f64) {
         let all =
             || (0..).zip(trees).flat_map(|(tree, nodes)| (0..).zip(nodes).map(move |(id, node)| (tree, id, node)));
@@ -138,15 +138,15 @@ impl Writer {
         self.node(ML, "TreeEnsembleRegressor", attributes);
     }
 
-    /// The file of a graph whose output `value` is the one column of the last node.
+    /// Finishes a regression graph and returns its file. The output `value` is the last node's single column.
     pub fn value(mut self) -> Vec<u8> {
         self.graph.node.last_mut().expect("a model computes something").output = vec!["value".into()];
         self.graph.output.push(value("value", FLOAT, Some(1)));
         self.file()
     }
 
-    /// The file of a graph that ends with a linear score for each class: its outputs are `label`, and with `probabilities` the
-    /// softmax of the scores under that name.
+    /// Finishes a classifier graph with a linear score per class and returns its file. Its outputs are `label` and, if
+    /// `probabilities` is set, the softmax of the scores under that name.
     pub fn classes(
         mut self,
         coefficients: &[f64],

@@ -1,4 +1,4 @@
-//! Steps on batches and their columns that several operators take.
+//! Batch and column functions shared by several operators.
 
 use crate::error::{Code, Context, Error, Result};
 use arrow_array::cast::AsArray;
@@ -8,23 +8,23 @@ use arrow_buffer::NullBuffer;
 use arrow_select::take::take;
 use ef_proto::schema::RowKind;
 
-/// Rows by position; NULLs where there is none. `what` begins the message of an error.
+/// Takes rows by index; a NULL index yields NULL. `what` is the prefix of the error message.
 pub fn pick(columns: &[ArrayRef], rows: &UInt32Array, what: &str) -> Result<Vec<ArrayRef>> {
     columns.iter().map(|column| take(column, rows, None).internal(|| what.into())).collect()
 }
 
-/// Positions that spread a column over more rows: each row that has a value gets the next one, the others NULL.
+/// Returns `take` indexes that expand a column: each row that has a value gets the next index, the others NULL.
 pub fn spread(has_value: impl Iterator<Item = bool>) -> UInt32Array {
     let mut positions = 0..;
     has_value.map(|has_value| if has_value { positions.next() } else { None }).collect()
 }
 
-/// Valid where all key columns are.
+/// Returns the validity mask of the rows in which no key column is NULL.
 pub fn null_keys<'a>(keys: impl IntoIterator<Item = &'a ArrayRef>) -> Option<NullBuffer> {
     keys.into_iter().fold(None, |nulls, key| NullBuffer::union(nulls.as_ref(), key.logical_nulls().as_ref()))
 }
 
-/// For each row whether it takes an earlier one back. A changelog loses its column `_op`.
+/// Returns for each row whether it is a retraction, and removes the `_op` column from a changelog batch.
 pub fn take_retractions(batch: &mut RecordBatch, is_changelog: bool) -> Result<Vec<bool>> {
     if !is_changelog {
         return Ok(vec![false; batch.num_rows()]);

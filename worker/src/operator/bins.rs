@@ -1,5 +1,5 @@
-//! The first step of `ML_DRIFT`: each row leaves once for each input of the model, with the bin of its value in the champion's
-//! profile. A window aggregate counts the bins.
+//! The first step of `ML_DRIFT`: emits each row once per model input, with the bin of its value in the champion's
+//! profile. A window aggregate then counts the bins.
 
 use super::{Operator, Scope};
 use crate::error::Result;

@@ -1,5 +1,4 @@
-//! Event time of the operators that make rows for keys that are silent: the instants at which they do, and how far they have
-//! come.
+//! Event time for operators that generate rows for silent keys: the instants at which they emit, and their progress.
 
 use super::window_aggregate::slicer::Slicer;
 use crate::error::{Error, Result};
@@ -11,21 +10,21 @@ use ef_proto::plan::Window;
 use ef_proto::zone::Zone;
 use std::sync::Arc;
 
-/// The instants at which the slices of windows end.
+/// Computes the instants at which window slices end, in a time zone.
 pub struct Borders {
     slicer: Slicer,
     zone: Zone,
 }
 
 impl Borders {
-    /// None: the windows have no slices.
+    /// Returns None if the window type has no slices.
     pub fn of(window: &Window, zone: Option<&str>) -> Result<Option<Borders>> {
         let zone = zone.map_or(Ok(Zone::Fixed(0)), Zone::parse).map_err(Error::invalid)?;
         Ok(Slicer::of(window).map(|slicer| Borders { slicer, zone }))
     }
 
-    /// The first border after this instant. A change of the clocks is a border, too: the time on its two sides may belong to
-    /// different slices.
+    /// The first boundary after this instant. A daylight saving change is also a boundary, because the times before and
+    /// after it may belong to different slices.
     pub fn after(&self, instant: i64) -> i64 {
         let offset = self.zone.offset_ms(instant);
         let end = self.slicer.slice_end(instant.saturating_add(offset)).saturating_sub(offset);
@@ -40,11 +39,11 @@ impl Borders {
         changed
     }
 
-    /// The last border up to this instant.
+    /// The last boundary at or before this instant.
     pub fn until(&self, instant: i64) -> i64 {
         let offset = self.zone.offset_ms(instant);
         let start = self.slicer.slice_start(self.slicer.slice_end(instant.saturating_add(offset)));
-        // The clocks may have changed since.
+        // The UTC offset may have changed since the slice started.
         let mut border = start.saturating_sub(offset.max(self.zone.offset_ms(start.saturating_sub(offset))));
         while let Some(next) = Some(self.after(border)).filter(|next| (border + 1..=instant).contains(next)) {
             border = next;
@@ -52,7 +51,7 @@ impl Borders {
         border
     }
 
-    /// The first instant after this one at which the clocks show the end of a slice, or jump over it.
+    /// The first instant after this one at which local time reaches the end of a slice or jumps over it.
     pub fn shown_after(&self, instant: i64) -> i64 {
         let mut border = instant;
         loop {
@@ -66,12 +65,12 @@ impl Borders {
     }
 }
 
-/// How far event time has come for an operator.
+/// An operator's progress in event time.
 pub struct Reached {
-    /// The operator has sent all rows up to this time.
+    /// The operator has emitted all rows up to this time.
     pub sent_ms: i64,
-    /// The time of the input's newest row: silent keys get rows until then when the input ends. Sources send it as their last
-    /// watermark, as the row itself may go to another subtask.
+    /// The time of the input's newest row. When the input ends, silent keys get rows up to this time. Sources send it
+    /// as their last watermark, because the row itself may go to another subtask.
     pub newest_ms: i64,
     pub watermark: i64,
     pub pause: Pause,
@@ -98,11 +97,11 @@ impl Reached {
         [VERSION].into_iter().chain(times.into_iter().flat_map(i64::to_le_bytes)).collect()
     }
 
-    /// None: a blob has an unknown form.
+    /// Restores the progress from all old subtasks' blobs. None if a blob has an unknown format.
     pub fn restore(&mut self, blobs: &[Vec<u8>]) -> Option<()> {
         for blob in blobs {
             let ([sent, newest, watermark], []) = blob.strip_prefix(&[VERSION])?.as_chunks() else { return None };
-            // No subtask may send a row again that one of the old ones has sent.
+            // Take the maximum, so that no subtask re-emits a row that an old subtask has emitted.
             self.sent_ms = self.sent_ms.max(i64::from_le_bytes(*sent));
             self.newest_ms = self.newest_ms.max(i64::from_le_bytes(*newest));
             self.watermark = self.watermark.max(i64::from_le_bytes(*watermark));
@@ -111,7 +110,7 @@ impl Reached {
     }
 }
 
-/// A column of timestamps of this type.
+/// Builds a timestamp column of type `ty` from milliseconds.
 pub fn timestamps(times_ms: impl Iterator<Item = i64>, ty: &Arrow) -> ArrayRef {
     let ticks = |per_milli: i64| times_ms.map(move |time| time.saturating_mul(per_milli));
     match ty {

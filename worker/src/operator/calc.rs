@@ -1,4 +1,4 @@
-//! Filter, then project: the expressions do the work. Stateless.
+//! The stateless operator that filters and then projects rows by evaluating expressions.
 
 use super::{Operator, Scope};
 use crate::error::Result;
@@ -28,7 +28,7 @@ impl Operator for Calc {
     }
 
     fn on_watermark(&mut self, watermark: i64, _: &mut Scope<'_>) -> Result<()> {
-        // As SQL knows it: the least time that is not late.
+        // SQL's watermark is the earliest time that is not late, so add one.
         self.watermark_ms = Some(watermark.saturating_add(1));
         Ok(())
     }

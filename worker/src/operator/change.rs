@@ -1,5 +1,5 @@
-//! `ML_CHANGE`: a detector for each key, which gets the values in the order in which they arrive. A value that is NULL or not
-//! finite changes nothing, and its row has NULL. State: see [`Keyed`]; an entry is a [`Detecting`] in protobuf.
+//! `ML_CHANGE`: one change detector per key, fed with values in arrival order. A NULL or non-finite value is ignored
+//! and yields NULL. State: see [`Keyed`]; an entry is a protobuf-encoded [`Detecting`].
 
 use super::keyed::{Entry, Keyed};
 use super::state::AnyState;

@@ -1,4 +1,4 @@
-//! How a task calls an operator, and how the operator sends rows.
+//! The operator interface: how a task calls an operator, and how the operator emits rows.
 
 use super::state::AnyState;
 use crate::connector::Published;
@@ -15,10 +15,10 @@ use ef_proto::rpc::LateRow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-/// The blob of an operator whose state is all in its keys: nothing but a version.
+/// The blob of an operator that has only keyed state: just a format version.
 const VERSION_BLOB: [u8; 1] = [1];
 
-/// The outputs of an operator: the next operator of the task, or an exchange.
+/// Receives an operator's output rows: the next operator in the task, or an exchange.
 pub trait Emit {
     fn emit_to(&mut self, output: Output, batch: RecordBatch) -> Result<()>;
 
@@ -28,7 +28,7 @@ pub trait Emit {
     }
 }
 
-/// What an operator may use during one call.
+/// The output, state store and clock that an operator may use during one call.
 pub struct Scope<'a> {
     pub out: &'a mut dyn Emit,
     /// The operator's own store (a [`crate::state::Kind::Memory`] one that is never snapshotted, if it is not keyed).
@@ -38,14 +38,14 @@ pub struct Scope<'a> {
 }
 
 impl Scope<'_> {
-    /// Sends columns to the main output. `what` names them in the error if they do not fit the schema.
+    /// Emits columns to the main output. `what` names them in the error if they do not fit the schema.
     pub fn emit(&mut self, schema: &SchemaRef, columns: Vec<ArrayRef>, what: &str) -> Result<()> {
         self.out.emit(RecordBatch::try_new(schema.clone(), columns).internal(|| what.into())?)
     }
 }
 
-/// Counters of rows whose time did not fit. They belong to one run: like the numbers of rows in and out, they are not
-/// restored.
+/// Counters of rows that were late or had a NULL time. Like the input and output row counts, they are not restored from
+/// a checkpoint.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Untimely {
     /// Number of rows that were too late for all their windows.
@@ -57,19 +57,19 @@ pub struct Untimely {
 }
 
 impl Untimely {
-    /// Counts rows for a window that had ended when the watermark was at `event_time_ms`.
+    /// Counts late rows, whose window had already ended at watermark `event_time_ms`.
     pub fn count_late(&mut self, rows: u64, window_end_ms: i64, event_time_ms: i64) {
         self.late_rows += rows;
         self.first_late.get_or_insert(LateRow { window_end_ms, event_time_ms });
     }
 }
 
-/// The part of an operator that publishes something when a checkpoint is complete, as a sink does.
+/// Two-phase commit for an operator that, like a sink, publishes something when a checkpoint completes.
 pub trait Publishes {
     /// Called at each snapshot, also after the end of the input. Returns the operator's blob.
     fn stage(&mut self, epoch: Epoch) -> Vec<u8>;
 
-    /// The checkpoint is recorded: what was staged up to it is to be published, at once or soon.
+    /// The checkpoint is recorded: publish everything staged up to it, now or in the background.
     fn commit(&mut self, epoch: Epoch);
 
     fn published(&mut self) -> Result<Published>;
@@ -84,8 +84,7 @@ pub trait Operator: Send {
     /// Rows of input `input`. `_op` is the last column on changelog edges.
     fn on_batch(&mut self, input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()>;
 
-    /// The keyed state, if the operator leaves its upkeep to the defaults of the methods for the clock, snapshots, restore,
-    /// spill, memory and contents.
+    /// The keyed state, if the operator relies on the default methods for clock, snapshot, restore, spill, memory and contents.
     fn keyed(&self) -> Option<&dyn AnyState> {
         None
     }
@@ -95,20 +94,20 @@ pub trait Operator: Send {
         None
     }
 
-    /// The watermark of the input, in milliseconds: only late rows can be as old or older. It never decreases, and is
+    /// Handles the input's watermark, in milliseconds: rows at or before it are late. It never decreases, and is
     /// `END_OF_TIME` at the end of a bounded input.
     fn on_watermark(&mut self, _watermark: i64, _scope: &mut Scope<'_>) -> Result<()> {
         Ok(())
     }
 
-    /// The next watermark at which the operator makes rows for silent keys. The task passes a jump of event time on in such
-    /// steps, so that the operators downstream need not keep the rows of the whole jump.
+    /// The next watermark at which the operator generates rows for silent keys. The task splits a jump in event time
+    /// into such steps, so that downstream operators need not buffer the rows of the whole jump.
     fn next_stop(&self) -> Option<i64> {
         None
     }
 
-    /// The sources have no more rows for now: the operator may send rows with event time `time`. Other rows of the
-    /// same time may follow, and are not late; older ones are.
+    /// The sources have no more rows for now, so the operator may emit rows with event time `time`. More rows with the
+    /// same time may follow and are not late; older rows are.
     fn on_settled(&mut self, _time: i64, _scope: &mut Scope<'_>) -> Result<()> {
         Ok(())
     }
@@ -128,14 +127,13 @@ pub trait Operator: Send {
         self.keyed().is_some_and(|state| state.clocked())
     }
 
-    /// All tasks that send to this input have reached the end of time: this run has no more rows for it.
+    /// All upstream tasks of this input have reached the end of time, so it gets no more rows in this run.
     fn on_input_end(&mut self, _input: usize, _now_ms: i64) {}
 
     /// Called once at the start: how many stateful operators are upstream, and whether there are more downstream.
     fn set_position(&mut self, _pause: Pause) {}
 
-    /// All inputs have been idle since this time of the processing clock, until the next watermark. None: the time is
-    /// not known.
+    /// All inputs have been idle since this processing time (None if unknown). The pause lasts until the next watermark.
     fn on_pause(&mut self, _since_ms: Option<i64>) {}
 
     /// Called before a barrier, and before an idle mark is forwarded: sends rows that must not come after it, such as
@@ -152,7 +150,7 @@ pub trait Operator: Send {
         Ok(VERSION_BLOB.to_vec())
     }
 
-    /// Called after the snapshot at each barrier: the rows that follow belong to this generation of the job's models.
+    /// Called after the snapshot at each barrier: subsequent rows use this generation of the job's models.
     fn on_generation(&mut self, _generation: u32) -> Result<()> {
         Ok(())
     }
@@ -161,7 +159,7 @@ pub trait Operator: Send {
         None
     }
 
-    /// Sets the counters that only this kind of operator has.
+    /// Updates the metrics that are specific to this kind of operator.
     fn count(&self, _metrics: &OperatorMetrics) {}
 
     /// Called once at the start: the restored store (empty at a fresh start), and the blobs of all old subtasks of
@@ -179,8 +177,8 @@ pub trait Operator: Send {
         Ok(())
     }
 
-    /// With state in memory: moves state to `store` to free memory. The task calls this between batches if
-    /// [`Operator::memory_bytes`] is above the operator's share of `worker.memory` and the store is on disk.
+    /// Moves in-memory state to `store` to free memory. The task calls this between batches if
+    /// [`Operator::memory_bytes`] exceeds the operator's share of `worker.memory` and the store is on disk.
     fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
         self.keyed_mut().map_or(Ok(()), |state| state.spill(store))
     }
@@ -199,7 +197,7 @@ pub trait Operator: Send {
     /// cancelled.
     fn set_cancelled(&mut self, _flag: Arc<AtomicBool>) {}
 
-    /// The rows of this run that were late or had no time.
+    /// The counts of rows in this run that were late or had a NULL time.
     fn untimely(&self) -> Untimely {
         Untimely::default()
     }

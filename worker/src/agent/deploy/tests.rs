@@ -1,4 +1,4 @@
-//! One job on two workers of one process: two sources, and two sinks that get their rows by key.
+//! Tests one job on two workers in one process: two sources, and two sinks with a hash-partitioned input.
 
 use super::super::run::{Agent, AgentHandle, Means};
 use super::*;
@@ -121,7 +121,7 @@ async fn next(agent: &mut AgentHandle) -> Event {
     event.expect("something happens").expect("the agent is there")
 }
 
-/// The next `count` events that `pick` takes; panics when something fails.
+/// Returns the next `count` events that `pick` accepts. Panics on a failure event.
 async fn all<T>(agent: &mut AgentHandle, count: usize, pick: impl Fn(&Event) -> Option<T>) -> Vec<T> {
     let mut picked = Vec::new();
     while picked.len() < count {
@@ -137,7 +137,7 @@ fn rows(agents: &[AgentHandle], of: OperatorId, counter: Counter) -> u64 {
     metered.flatten().filter(|m| m.subtask.operator == of).map(|m| m.metrics.get(counter)).sum()
 }
 
-/// Both workers, with all their tasks running.
+/// Starts both workers and waits until all their tasks run.
 async fn running(work_dirs: &[tempfile::TempDir; 2]) -> Vec<AgentHandle> {
     let listen = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
     let exchanges = [(); 2].map(|()| Exchange::start(listen).expect("a free port"));
@@ -194,18 +194,18 @@ async fn job_on_two_workers_takes_checkpoints_ends_and_loses_no_row() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cancel_on_one_worker_is_no_failure_on_the_other() {
+async fn cancel_on_one_worker_does_not_fail_the_other() {
     let work_dirs = directories();
     let mut agents = running(&work_dirs).await;
     tell(&agents[..1], Command::Cancel).await;
     all(&mut agents[0], 1, |event| (*event == Event::Stopped).then_some(())).await;
-    // The source cannot send any more; the sink hears nothing, and waits to be told.
+    // The source can no longer send. The sink receives nothing and waits for a command.
     tell(&agents[1..], Command::Cancel).await;
     all(&mut agents[1], 1, |event| (*event == Event::Stopped).then_some(())).await;
 }
 
 #[tokio::test]
-async fn placement_that_cannot_be_reached_fails_the_deployment_with_a_name() {
+async fn unreachable_placement_fails_deployment_and_names_the_worker() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let listen = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
     let exchange = Exchange::start(listen).expect("a free port");
@@ -225,7 +225,7 @@ fn memory_is_divided_by_slots() {
     assert_eq!(share(1000, 1, 4), 250);
     assert_eq!(share(1000, 3, 4), 750);
     assert_eq!(share(u64::MAX, 2, 2), u64::MAX);
-    // What makes no sense is taken for the least or the most there is.
+    // Invalid slot counts are clamped to the minimum or maximum.
     assert_eq!(share(1000, 0, 4), 250);
     assert_eq!(share(1000, 9, 4), 1000);
     assert_eq!(share(1000, 1, 0), 1000);

@@ -1,4 +1,4 @@
-//! The host against a coordinator that does what the test says: sessions, reconnects, checkpoints, and tasks that hang.
+//! Tests the host against a scripted coordinator: sessions, reconnects, checkpoints and hanging tasks.
 
 use super::*;
 use crate::agent::identity::Member;
@@ -22,7 +22,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Nothing here takes that long unless it is broken.
+/// Test timeout: only a broken run takes this long.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
@@ -54,7 +54,7 @@ impl Agents for Fake {
     }
 }
 
-/// Listens; the worker's streams come out of the receiver.
+/// Starts a fake coordinator. The receiver yields each stream that the worker opens.
 async fn coordinator() -> (String, mpsc::Receiver<Stream>) {
     coordinator_with(None)
 }
@@ -81,7 +81,7 @@ impl Stream {
         }
     }
 
-    /// The next event; heartbeats and logs are passed over.
+    /// Returns the next event, skipping heartbeats and logs.
     async fn event(&mut self) -> (u64, Event) {
         loop {
             if let Report::Event { deployment, event } = self.report().await {
@@ -203,7 +203,7 @@ impl Worker {
     }
 }
 
-/// Takes the worker in, and has it run the plan.
+/// Accepts the worker's session and deploys the plan on it.
 async fn running(streams: &mut mpsc::Receiver<Stream>, worker: &Worker, plan: &Plan) -> Stream {
     let mut stream = soon("a stream", streams.recv()).await.expect("the worker dials");
     stream.hello().await;
@@ -214,7 +214,7 @@ async fn running(streams: &mut mpsc::Receiver<Stream>, worker: &Worker, plan: &P
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_connectors_keep_of_cancelled_jobs_is_deleted() {
+async fn connector_data_of_cancelled_jobs_is_deleted() {
     let (url, mut streams) = coordinator().await;
     let worker = Worker::start(vec![url]);
     let kept = |job: &str| worker.scratch.path().join("data/durable").join(job);
@@ -230,7 +230,7 @@ async fn what_connectors_keep_of_cancelled_jobs_is_deleted() {
         site_connected: false,
     };
     stream.send(1, welcome).await;
-    // Orders are carried out one after the other.
+    // Commands are executed sequentially.
     stream.order(1, 1, Command::Cancel).await;
     assert_eq!(stream.event().await, (1, Event::Stopped));
     assert_eq!((kept("gone").exists(), kept("stays").exists()), (false, true));
@@ -289,9 +289,9 @@ async fn deployment_runs_checkpoints_and_is_cancelled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cut_stream_is_dialled_again_and_everything_is_repeated_while_tasks_go_on() {
+async fn broken_stream_reconnects_and_resends_reports_while_tasks_keep_running() {
     let (url, mut streams) = coordinator().await;
-    // The first address leads nowhere: they are tried in turn.
+    // The first address is unreachable; addresses are tried in turn.
     let nowhere = Nobody::here();
     let worker = Worker::start(vec![format!("http://{}", nowhere.address), url]);
     let mut stream = running(&mut streams, &worker, &plan(SinkConnector::Blackhole)).await;
@@ -314,14 +314,14 @@ async fn cut_stream_is_dialled_again_and_everything_is_repeated_while_tasks_go_o
         };
     }
     assert_eq!(acks.len(), 3, "of all subtasks");
-    // The same tasks: a deployment that was started anew would not know the epoch.
+    // The tasks are still the same: a restarted deployment would not know the epoch.
     stream.order(1, 1, Command::Complete { epoch: Epoch(1) }).await;
     assert_eq!(stream.event().await, (1, Event::Committed { epoch: Epoch(1), subtask: subtask(2, 0) }));
     assert_eq!(worker.stop().await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn session_begins_anew_with_a_new_certificate_and_tasks_go_on() {
+async fn new_certificate_restarts_session_while_tasks_keep_running() {
     let authority = authority();
     let own = Current::new(credentials(&authority, Role::Coordinator, "1")).expect("usable");
     let (url, mut streams) = coordinator_with(Some(own));
@@ -339,7 +339,7 @@ async fn session_begins_anew_with_a_new_certificate_and_tasks_go_on() {
     let held = second.hello().await.deployments;
     assert_eq!(held.iter().map(|held| held.phase).collect::<Vec<_>>(), [Phase::Running]);
     second.welcome(1).await;
-    // A deployment that was started anew would not know the epoch.
+    // A restarted deployment would not know the epoch.
     second.order(1, 1, Command::Complete { epoch: Epoch(1) }).await;
     loop {
         match second.event().await {
@@ -360,7 +360,7 @@ async fn older_term_is_refused_also_after_a_restart() {
     stream.welcome(9).await;
     let plan = plan(SinkConnector::Blackhole);
     stream.order(8, 1, deploy(&plan, &worker.state())).await;
-    // What comes after it shows that it had no effect.
+    // The following events show that the command had no effect.
     stream.order(9, 2, Command::Cancel).await;
     assert_eq!(stream.event().await, (2, Event::Stopped));
     drop(stream);
@@ -403,7 +403,7 @@ struct Hanging {
 
 #[derive(Default)]
 struct Hung {
-    /// Threads that look at the clock now are caught.
+    /// While true, threads that read the clock are blocked.
     catching: bool,
     caught: usize,
     released: bool,
@@ -427,7 +427,7 @@ impl Hanging {
         })
     }
 
-    /// Catches one thread; those that come later are let pass.
+    /// Blocks one thread; later threads are not blocked.
     async fn catch(self: &Arc<Hanging>) {
         let hanging = self.clone();
         let caught = tokio::task::spawn_blocking(move || {
@@ -469,7 +469,7 @@ async fn sink_that_hangs_delays_the_next_incarnation_by_a_second_and_no_more() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn shutdown_says_goodbye_and_does_not_wait_for_what_hangs() {
+async fn shutdown_sends_goodbye_without_waiting_for_hanging_tasks() {
     let (url, mut streams) = coordinator().await;
     let hanging = Arc::new(Hanging::default());
     let worker = Worker::start_with(Coordinator::At(vec![url]), hanging.clock());

@@ -1,4 +1,4 @@
-//! One agent: what it does when it is told to leave at a bad moment.
+//! Tests how an agent handles cancellation at awkward moments.
 
 use super::*;
 use crate::agent::testing::plan;
@@ -53,7 +53,7 @@ fn deploy_of(scratch: &Path, plan: &Plan, restore: Option<Manifest>) -> Command 
     }))
 }
 
-/// The first source's state is in a file of this name.
+/// A manifest in which the first source's state is in the file `path`.
 fn manifest(path: &str) -> Manifest {
     let file = StateFile { path: path.into(), name: "file".into(), bytes: 1, crc32: 0 };
     let state = SubtaskState { key_groups: 0..128, keyed: vec![file], ..SubtaskState::default() };
@@ -71,7 +71,7 @@ fn manifest(path: &str) -> Manifest {
 }
 
 #[test]
-fn deployment_that_waits_for_its_state_leaves_at_once() {
+fn deployment_waiting_for_its_state_is_cancelled_at_once() {
     let scratch = tempfile::tempdir().expect("a directory");
     let pipe = scratch.path().join("state/jobs/job/pipe");
     std::fs::create_dir_all(scratch.path().join("state/jobs/job")).expect("ours");
@@ -81,21 +81,21 @@ fn deployment_that_waits_for_its_state_leaves_at_once() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let mut agent = start(scratch.path());
-        // Whoever opens it waits until somebody writes to it.
+        // Opening the FIFO blocks until a writer opens it.
         agent.commands.send(deploy_from(scratch.path(), Some(manifest("pipe")))).await.expect("it listens");
         agent.commands.send(Command::Cancel).await.expect("it listens");
         let event = timeout(Duration::from_secs(4), agent.events.recv()).await.expect("nobody writes to it");
         assert_eq!(event, Some(Event::Stopped));
     });
-    // The thread that waits is the runtime's, which waits for it in turn.
+    // Unblock the reading thread: it belongs to the runtime, which waits for it on shutdown.
     let open = File::options().read(true).write(true).open(&pipe).expect("opens");
     drop(runtime);
     drop(open);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stopped_is_the_last_word_whenever_the_cancel_comes() {
-    // The first deployment is told when its tasks run, and each next one sooner: the last before it has begun.
+async fn stopped_is_the_last_event_whenever_cancel_arrives() {
+    // The first deployment is cancelled once its tasks run, each further one earlier, and the last before it starts.
     const MOMENTS: usize = 20;
     let mut looks_until_running = usize::MAX / MOMENTS;
     for moment in (0..=MOMENTS).rev() {
@@ -125,7 +125,7 @@ async fn stopped_is_the_last_word_whenever_the_cancel_comes() {
 }
 
 #[tokio::test]
-async fn store_that_does_not_answer_is_told_until_the_upload_is_done() {
+async fn unresponsive_store_is_reported_until_upload_completes() {
     let obstacles = crate::metrics::Obstacles::default();
     let server = obstacles.reporter();
     let (done, upload) = tokio::sync::oneshot::channel();
@@ -145,9 +145,9 @@ async fn store_that_does_not_answer_is_told_until_the_upload_is_done() {
     assert_eq!(obstacles.worst(), None);
 }
 
-/// An operator without a connector has state, whose store may be away.
+/// An operator without a connector can stall too, if the store for its state is unreachable.
 #[tokio::test(flavor = "multi_thread")]
-async fn obstacle_of_any_operator_is_there_since_it_was_met() {
+async fn stall_reason_of_any_operator_keeps_its_start_time() {
     let scratch = tempfile::tempdir().expect("a directory");
     let mut plan = plan(SinkConnector::Blackhole);
     let (sink, calc) = (plan.operators.pop().expect("its sink"), OperatorId(3));

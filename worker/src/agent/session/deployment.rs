@@ -1,5 +1,5 @@
-//! One deployment as the session holds it: how far it has come, and what must be said of it until the coordinator has
-//! no more use for it.
+//! The session's record of one deployment: its lifecycle stage, and the reports to resend until the coordinator no
+//! longer needs them.
 
 use super::{Item, LEAVE_MS};
 use ef_proto::error::Error;
@@ -9,47 +9,47 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Stage {
-    /// Waits until its predecessor has left.
+    /// Waiting for the previous deployment to stop.
     Queued(Box<Deploy>),
     Starting,
     Running,
-    /// Cancelled or failed; the tasks have until then.
+    /// Cancelled or failed; the tasks should exit by `until_ms`.
     Leaving {
         until_ms: u64,
     },
-    /// The tasks have gone, and the coordinator has not cancelled the deployment yet.
+    /// The tasks have exited, and the coordinator has not cancelled the deployment yet.
     Gone,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Deployment {
     pub stage: Stage,
-    /// By an order, or by a newer incarnation: nothing counts any more but its end.
+    /// Cancelled by a command or a newer incarnation: all events except `Stopped` are ignored.
     pub cancelled: bool,
-    /// That it has not left in time has been said.
+    /// Whether the warning that the tasks did not stop in time was logged.
     pub told_late: bool,
     pub said: Said,
     later: Later,
-    /// The highest epoch that was triggered or is over: its barrier must not start a second time.
+    /// The highest epoch that was triggered or has ended. Its barrier must not be injected again.
     triggered: Epoch,
-    /// The highest epoch that completed or was aborted. Epochs come one after the other, so those before it are over too.
+    /// The highest epoch that completed or was aborted. Epochs are sequential, so all earlier ones have ended too.
     over: Epoch,
 }
 
-/// What is repeated on every new stream.
+/// A deployment's reports that are resent on every new stream.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Said {
     pub running: bool,
     pub ended: BTreeSet<SubtaskId>,
     pub committed: BTreeMap<SubtaskId, Epoch>,
-    /// Acks and refusals of the epoch in flight.
+    /// Acks and declines of the checkpoint in progress.
     pub answers: BTreeMap<(Epoch, SubtaskId), Event>,
     pub failed: Option<(OperatorId, Error)>,
-    /// The answer to the last `Prepare`. It is not repeated: the leader asks again on a new stream.
+    /// The response to the last `Prepare`. It is not resent: the leader asks again on a new stream.
     pub prepared: Option<Event>,
 }
 
-/// What came before the tasks ran.
+/// Commands that arrived before the tasks were running.
 #[derive(Clone, Debug, Default)]
 struct Later {
     complete: Option<Epoch>,
@@ -85,7 +85,7 @@ impl Deployment {
         }
     }
 
-    /// When it is to be said that it has not left in time. Until then successors wait for it.
+    /// The time at which to warn that the tasks have not stopped. Successor deployments wait until then.
     pub fn late_at(&self) -> Option<u64> {
         match self.stage {
             Stage::Leaving { until_ms } if !self.told_late => Some(until_ms),
@@ -93,7 +93,7 @@ impl Deployment {
         }
     }
 
-    /// The deployment to start, if it has not been started.
+    /// Marks a queued deployment as starting and returns its `Deploy` command. None in any other stage.
     pub fn start(&mut self) -> Option<Box<Deploy>> {
         match std::mem::replace(&mut self.stage, Stage::Starting) {
             Stage::Queued(deploy) => Some(deploy),
@@ -104,7 +104,7 @@ impl Deployment {
         }
     }
 
-    /// Nothing of it is said any more but that it has stopped.
+    /// Cancels the deployment. From now on only `Stopped` is reported for it.
     pub fn cancel(&mut self, now_ms: u64) {
         self.cancelled = true;
         self.said = Said::default();
@@ -114,16 +114,16 @@ impl Deployment {
     fn leave(&mut self, now_ms: u64) {
         match self.stage {
             Stage::Starting | Stage::Running => self.stage = Stage::Leaving { until_ms: now_ms + LEAVE_MS },
-            // One that failed is on its way already; one that never started has nothing to leave.
+            // A failed deployment is already stopping; a queued one has no tasks to stop.
             Stage::Leaving { .. } | Stage::Gone => {}
             Stage::Queued(_) => self.stage = Stage::Gone,
         }
     }
 
-    /// What of a command reaches the tasks now.
+    /// Returns the command to forward to the tasks. None if it is a duplicate, is deferred, or the deployment has ended.
     pub fn command(&mut self, command: Command) -> Option<Command> {
         match &command {
-            // Twice in one stream's life, or with an answer that has been repeated: the barrier is on its way.
+            // A duplicate trigger, on the same stream or after a reconnect: the barrier is already in flight.
             Command::Trigger { epoch, .. } if *epoch <= self.triggered => return None,
             Command::Trigger { epoch, .. } => self.triggered = *epoch,
             Command::Complete { epoch } | Command::Abort { epoch } => {
@@ -150,11 +150,11 @@ impl Deployment {
             Command::Trigger { epoch, generation } => self.later.trigger = Some((epoch, generation)),
             Command::Complete { epoch } => self.later.complete = self.later.complete.max(Some(epoch)),
             Command::Stop { drain } => self.later.stop = Some(drain),
-            // Its tasks have made nothing for the epoch.
+            // The tasks have not produced anything for this epoch.
             Command::Abort { .. } => {}
             // The leader prepares only deployments that have reported Running.
             Command::Prepare(_) => {}
-            // The leader repeats it.
+            // The leader resends this command periodically.
             Command::Sample { .. } => {}
             Command::Deploy(_) | Command::Cancel | Command::End => {}
         }
@@ -163,7 +163,7 @@ impl Deployment {
         }
     }
 
-    /// What came too early, once the tasks run.
+    /// Returns the deferred commands, once the tasks are running.
     pub fn take_later(&mut self) -> Vec<Command> {
         let Later { complete, trigger, stop } = std::mem::take(&mut self.later);
         let complete = complete.map(|epoch| Command::Complete { epoch });
@@ -172,7 +172,7 @@ impl Deployment {
         [complete, trigger, stop].into_iter().flatten().collect()
     }
 
-    /// Keeps what the coordinator must hear; answers with what is to be said now.
+    /// Records an agent's event for the coordinator and returns the report to queue.
     pub fn event(&mut self, id: &DeploymentId, event: Event, now_ms: u64) -> Option<Item> {
         if self.cancelled {
             return None;
@@ -202,7 +202,7 @@ impl Deployment {
             }
             Event::Failed { operator, error } => {
                 self.leave(now_ms);
-                // The first is the cause.
+                // Keep the first error, which is the root cause.
                 self.said.failed.get_or_insert((operator, error));
                 Some(Item::Failed(id.clone()))
             }
@@ -211,11 +211,11 @@ impl Deployment {
                 self.said.prepared = Some(event);
                 Some(Item::Prepared(id.clone()))
             }
-            Event::Stopped => unreachable!("the session's own business"),
+            Event::Stopped => unreachable!("`Stopped` is handled by the session"),
         }
     }
 
-    /// All that a new stream must hear.
+    /// Returns all reports that must be resent on a new stream.
     pub fn items(&self, id: &DeploymentId) -> Vec<Item> {
         let Said { running, ended, committed, answers, failed, .. } = &self.said;
         let mut items = Vec::new();

@@ -1,4 +1,4 @@
-//! What the session answers, event by event.
+//! Tests the session's actions and reports for each event.
 
 mod interleavings;
 
@@ -51,7 +51,7 @@ fn acked(epoch: u64, index: u32) -> rpc::Event {
     rpc::Event::Acked { epoch: Epoch(epoch), subtask: subtask(index), state }
 }
 
-/// A session, with the calls that the tests repeat.
+/// A session with helper methods for the tests.
 struct Talk {
     session: Session,
     now: u64,
@@ -68,7 +68,7 @@ impl Talk {
         self.session.step(event, self.now)
     }
 
-    /// A new stream, up to the Welcome; what is repeated on it.
+    /// Opens a new stream, completes the handshake and returns the resent events.
     fn connect(&mut self) -> Vec<rpc::Event> {
         self.step(Event::Connected);
         let hello = self.session.pull();
@@ -122,7 +122,7 @@ fn command(incarnation: u64, command: Command) -> Action {
 }
 
 #[test]
-fn everything_that_may_have_been_lost_is_said_again_on_a_new_stream() {
+fn possibly_lost_reports_are_resent_on_a_new_stream() {
     let mut talk = Talk::new();
     talk.running(1);
     let committed = |epoch| rpc::Event::Committed { epoch: Epoch(epoch), subtask: subtask(0) };
@@ -142,7 +142,7 @@ fn everything_that_may_have_been_lost_is_said_again_on_a_new_stream() {
 }
 
 #[test]
-fn stuck_stream_loses_nothing_and_says_the_newest() {
+fn stuck_stream_loses_nothing_and_reports_the_latest_state() {
     let mut talk = Talk::new();
     talk.running(1);
     for epoch in 1..=3 {
@@ -173,7 +173,7 @@ fn failure_is_repeated_until_it_is_cancelled() {
 }
 
 #[test]
-fn cancel_of_what_is_not_held_is_answered_and_other_commands_are_not() {
+fn unknown_deployment_answers_cancel_and_ignores_other_commands() {
     let mut talk = Talk::new();
     assert_eq!(talk.order(9, Command::Cancel), []);
     assert_eq!(talk.order(9, Command::Cancel), []);
@@ -185,7 +185,7 @@ fn cancel_of_what_is_not_held_is_answered_and_other_commands_are_not() {
 }
 
 #[test]
-fn higher_incarnation_starts_when_the_older_one_has_gone() {
+fn higher_incarnation_starts_after_the_older_one_has_stopped() {
     let mut talk = Talk::new();
     talk.running(1);
     assert_eq!(talk.order(2, deploy()), [command(1, Command::Cancel)]);
@@ -201,7 +201,7 @@ fn higher_incarnation_starts_when_the_older_one_has_gone() {
 }
 
 #[test]
-fn deployment_waits_for_other_regions_of_the_job_that_leave_too() {
+fn deployment_waits_for_other_stopping_regions_of_the_job() {
     let mut talk = Talk::new();
     talk.running(1);
     talk.order(1, Command::Cancel);
@@ -248,7 +248,7 @@ fn deployment_that_waits_can_be_cancelled_and_superseded() {
 }
 
 #[test]
-fn older_term_is_refused_and_a_new_one_is_written_down_first() {
+fn older_term_is_refused_and_a_new_term_is_persisted_first() {
     let mut talk = Talk::new();
     let body = |command| OrderBody::Command { deployment: id(1), command };
     let refused = talk.step(Event::Order(Order { term: 4, body: body(deploy()) }));
@@ -273,7 +273,7 @@ fn older_term_is_refused_and_a_new_one_is_written_down_first() {
 }
 
 #[test]
-fn cancelled_job_is_deleted_when_nothing_of_it_is_held() {
+fn cancelled_job_is_deleted_once_it_has_no_deployments() {
     let mut talk = Talk::new();
     talk.running(1);
     let welcome = || OrderBody::Welcome {
@@ -293,7 +293,7 @@ fn cancelled_job_is_deleted_when_nothing_of_it_is_held() {
 }
 
 #[test]
-fn sites_are_told_of_when_something_has_changed() {
+fn sites_are_reported_only_on_change() {
     let mut talk = Talk::new();
     let mut hears = |deleted: &[&str], connected| {
         let welcome = OrderBody::Welcome {
@@ -314,7 +314,7 @@ fn sites_are_told_of_when_something_has_changed() {
 }
 
 #[test]
-fn term_that_cannot_be_written_down_leaves_the_order_without_effect() {
+fn command_has_no_effect_if_its_term_cannot_be_persisted() {
     let mut talk = Talk::new();
     let order = Order { term: 7, body: OrderBody::Command { deployment: id(1), command: deploy() } };
     assert_eq!(talk.step(Event::Order(order)), [Action::KeepTerm(7)]);
@@ -324,7 +324,7 @@ fn term_that_cannot_be_written_down_leaves_the_order_without_effect() {
 }
 
 #[test]
-fn barrier_starts_once_however_often_it_is_asked_for() {
+fn duplicate_triggers_inject_one_barrier() {
     let mut talk = Talk::new();
     talk.running(1);
     let trigger = |epoch| Command::Trigger { epoch: Epoch(epoch), generation: 0 };
@@ -336,7 +336,7 @@ fn barrier_starts_once_however_often_it_is_asked_for() {
 }
 
 #[test]
-fn commands_that_come_before_the_tasks_run_reach_them_when_they_do() {
+fn early_commands_are_deferred_until_tasks_run() {
     let mut talk = Talk::new();
     talk.order(1, deploy());
     let (complete, stop) = (Command::Complete { epoch: Epoch(4) }, Command::Stop { drain: true });
@@ -348,7 +348,7 @@ fn commands_that_come_before_the_tasks_run_reach_them_when_they_do() {
 }
 
 #[test]
-fn shutdown_fails_what_runs_and_takes_no_more_orders() {
+fn shutdown_fails_running_deployments_and_ignores_commands() {
     let mut talk = Talk::new();
     talk.running(1);
     talk.order(2, deploy());

@@ -1,4 +1,4 @@
-//! What a person says, and what becomes of it: joining, starting again, and flags that cannot be.
+//! Tests the worker's startup flags: joining, restarting and invalid combinations.
 
 use super::*;
 use crate::error::Code;
@@ -37,7 +37,7 @@ async fn worker_joins_by_one_command_and_starts_again_without_it() {
     assert_eq!(std::fs::metadata(&file).expect("there").permissions().mode() & 0o777, 0o600);
     let secret = gatekeeper.token.secret.reveal();
     assert!(!std::fs::read_to_string(&file).expect("readable").contains(&secret));
-    // The same command, no flag at all, and a file for the token that has gone since.
+    // Restart with the same command, with no flags, and with a token file that has since been deleted.
     let gone = Given { join: Some(scratch.path().join("token").display().to_string()), ..given(&directory) };
     for again in [first.clone(), given(&directory), gone] {
         assert_eq!(settled(again).await.expect("it is a member").worker.0, "w1");
@@ -50,7 +50,7 @@ async fn worker_joins_by_one_command_and_starts_again_without_it() {
     ] {
         refused(wrong, expected).await;
     }
-    // Another token: it joins anew.
+    // With another token, the worker joins again.
     let token = Token { id: "t2".into(), ..gatekeeper.token.clone() };
     let anew = Given { join: Some(token.reveal()), id: Some("w2".into()), ..first };
     assert_eq!(settled(anew).await.expect("let in").worker.0, "w2");
@@ -84,7 +84,7 @@ async fn token_comes_from_a_file_and_a_wrong_one_leaves_the_certificate_as_it_is
 }
 
 #[tokio::test]
-async fn flags_that_cannot_be_are_refused_before_anything_is_made() {
+async fn invalid_flags_are_refused_before_anything_is_created() {
     let scratch = tempfile::tempdir().expect("a directory");
     let directory = scratch.path().join("data");
     let token = Token { root: None, id: "t1".into(), secret: ef_tls::Secret::new().expect("random") };
@@ -110,7 +110,7 @@ async fn flags_that_cannot_be_are_refused_before_anything_is_made() {
 }
 
 #[tokio::test]
-async fn worker_of_a_plain_coordinator_is_as_before() {
+async fn worker_of_a_coordinator_without_tls_needs_no_token() {
     let scratch = tempfile::tempdir().expect("a directory");
     let plain = Given { coordinator: vec!["http://127.0.0.1:1".into()], ..given(scratch.path()) };
     let ready = settled(plain).await.expect("as before");

@@ -1,4 +1,4 @@
-//! Credit, order and ends of a sending channel, stepped by hand.
+//! Tests of credit, ordering and shutdown of a sending channel, stepped manually.
 
 use super::*;
 use crate::codec::Compression;
@@ -22,7 +22,7 @@ fn next(outlet: &Outlet) -> Poll<Option<Body>> {
     outlet.poll_frame(&mut Context::from_waker(Waker::noop())).map(|frame| frame?.body)
 }
 
-/// All frames that are ready, by their kind.
+/// Drains the ready frames and returns their kinds.
 fn ready(outlet: &Outlet) -> Vec<String> {
     std::iter::from_fn(|| match next(outlet) {
         Poll::Ready(Some(Body::Data(_))) => Some("data".to_string()),
@@ -42,7 +42,7 @@ fn barrier(epoch: u64) -> Frame {
 }
 
 #[test]
-fn nothing_travels_before_the_receiver_has_found_its_gate() {
+fn nothing_is_sent_before_the_receiver_has_found_its_gate() {
     let remote = remote();
     remote.send(Frame::Data(batch(10))).expect("within the credit");
     assert!(next(&remote.outlet).is_pending());
@@ -55,7 +55,7 @@ fn sender_over_its_credit_waits_until_the_task_has_taken_enough() {
     let remote = remote();
     let outlet = remote.outlet();
     outlet.accept();
-    // More than the whole credit, into an empty channel.
+    // An empty channel accepts a batch larger than the whole credit.
     remote.send(Frame::Data(batch(CREDIT))).expect("nothing is in flight");
     let first = outlet.in_flight();
     assert!(first > CREDIT as u64);
@@ -74,7 +74,7 @@ fn sender_over_its_credit_waits_until_the_task_has_taken_enough() {
 }
 
 #[test]
-fn watermarks_and_idle_marks_that_have_not_left_give_way_to_newer_ones() {
+fn unsent_watermarks_and_idle_marks_are_replaced_by_newer_ones() {
     let remote = remote();
     let data = || Frame::Data(batch(1));
     let frames = [
@@ -99,7 +99,7 @@ fn watermarks_and_idle_marks_that_have_not_left_give_way_to_newer_ones() {
 }
 
 #[test]
-fn task_that_leaves_before_its_end_says_so_and_one_that_has_ended_leaves_nothing_behind() {
+fn cancel_before_end_sends_left_and_cancel_after_end_drops_nothing() {
     let early = remote();
     let outlet = early.outlet();
     outlet.accept();
@@ -124,7 +124,7 @@ fn task_that_leaves_before_its_end_says_so_and_one_that_has_ended_leaves_nothing
     assert_eq!(ready(&outlet), ["data", "end"]);
 }
 
-/// A task in `send`, over its credit.
+/// Spawns a task that blocks in `send` because it has no credit.
 fn waiting(outlet: &Arc<Outlet>, remote: Remote) -> std::thread::JoinHandle<Result<(), SendError>> {
     remote.send(Frame::Data(batch(CREDIT))).expect("nothing is in flight");
     let waiting = std::thread::spawn(move || remote.send(Frame::Data(batch(CREDIT))));
@@ -135,7 +135,7 @@ fn waiting(outlet: &Arc<Outlet>, remote: Remote) -> std::thread::JoinHandle<Resu
 }
 
 #[test]
-fn waiting_sender_is_freed_by_cancel_by_a_receiver_that_leaves_and_by_a_break() {
+fn blocked_sender_is_woken_by_cancel_receiver_exit_or_broken_channel() {
     let broken = Error::new(Code::Unavailable, "cut");
     let frees: [(&dyn Fn(&Outlet), SendError); 3] = [
         (&|outlet| outlet.cancel(), SendError::Closed),
@@ -152,7 +152,7 @@ fn waiting_sender_is_freed_by_cancel_by_a_receiver_that_leaves_and_by_a_break() 
 }
 
 #[test]
-fn batch_too_large_for_one_message_goes_in_parts_with_all_its_rows() {
+fn oversized_batch_is_split_without_losing_rows() {
     let remote = remote();
     let outlet = remote.outlet();
     outlet.accept();
@@ -176,7 +176,7 @@ fn batch_too_large_for_one_message_goes_in_parts_with_all_its_rows() {
 }
 
 #[test]
-fn part_of_a_shared_buffer_takes_credit_for_what_it_is_on_the_wire() {
+fn slice_of_a_shared_buffer_uses_credit_for_its_wire_size() {
     let texts =
         StringArray::from_iter_values((0..1000).map(|i| if i == 0 { "x".repeat(1 << 20) } else { String::new() }));
     let whole = RecordBatch::try_from_iter([("t", Arc::new(texts) as ArrayRef)]).expect("one column");

@@ -1,4 +1,4 @@
-//! Two exchanges in one process, over loopback: order and content, credit, ends of all kinds, and cut connections.
+//! Tests two exchanges over loopback: order and content, credit, all kinds of shutdown, and broken connections.
 
 mod proxy;
 #[path = "../../../connectors/src/codec/tests/random.rs"]
@@ -24,27 +24,27 @@ use random::random_batch;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
-/// Longer than anything takes that is to happen.
+/// A timeout longer than any expected event takes.
 const LONG: Duration = Duration::from_secs(20);
 
-/// So soon that a test can wait for it.
+/// A timeout short enough for a test to wait for it.
 const SHORT: Duration = Duration::from_millis(300);
 
-/// Nothing of this ends while a test goes well.
+/// Timeouts that do not expire in a passing test.
 fn timing() -> Timing {
     Timing { keepalive_interval: LONG, keepalive_timeout: LONG, connect: LONG, deploy: LONG }
 }
 
-/// For tests of silent connections.
+/// Short keepalive timeouts, for tests of unresponsive connections.
 fn watchful() -> Timing {
     Timing { keepalive_interval: Duration::from_millis(200), keepalive_timeout: SHORT, ..timing() }
 }
 
-/// A worker that receives and one that sends.
+/// A receiving and a sending worker.
 struct Two {
     receiver: Arc<Exchange>,
     sender: Arc<Exchange>,
-    // Last: it outlives what runs on it.
+    // Declared last, so that it is dropped after the exchanges that run on it.
     runtime: Runtime,
 }
 
@@ -82,7 +82,7 @@ fn numbers(rows: i64) -> RecordBatch {
 }
 
 impl Two {
-    /// A gate of `channels` channels from elsewhere for each of these tasks, all registered.
+    /// Creates and registers a gate with `channels` remote channels for each task.
     fn gates(
         &self,
         id: &DeploymentId,
@@ -128,7 +128,7 @@ fn next(gate: &Gate<()>) -> Received<()> {
     gate.receive(&|_| false, LONG)
 }
 
-/// The next rows' number; panics at anything else.
+/// Returns the row count of the next batch. Panics on any other input.
 fn rows(gate: &Gate<()>) -> usize {
     match next(gate) {
         Received::Frame(_, Frame::Data(batch)) => batch.num_rows(),
@@ -136,7 +136,7 @@ fn rows(gate: &Gate<()>) -> usize {
     }
 }
 
-/// What a task gets that sends until it cannot.
+/// Sends until sending fails, and returns the error.
 fn send_on(remote: &Remote) -> SendError {
     loop {
         if let Err(error) = remote.send(Frame::Data(numbers(100_000))) {
@@ -207,7 +207,7 @@ fn channel_that_is_not_read_stalls_no_other_on_the_same_connection() {
     let (slow, quick) = (dial(1), dial(2));
     let stuck = slow.outlet();
     let flooding = std::thread::spawn(move || send_on(&slow));
-    // More than all windows of HTTP/2 together.
+    // More data than all HTTP/2 windows together.
     let batches = (2 * CONNECTION_WINDOW_BYTES as usize / 800_000) + 10;
     let sending = std::thread::spawn(move || {
         (0..batches).try_for_each(|_| quick.send(Frame::Data(numbers(100_000))))?;
@@ -237,7 +237,7 @@ fn what_is_in_flight_never_exceeds_the_credit() {
     });
     let mut read = 0;
     loop {
-        // The one frame of 8 MB may go alone.
+        // The single 8 MB frame may exceed the credit when nothing else is in flight.
         let in_flight = outlet.in_flight();
         assert!(in_flight <= CHANNEL_CREDIT_BYTES as u64 || in_flight >= 8_000_000);
         assert!(in_flight < 8_000_000 + 1_000);
@@ -252,7 +252,7 @@ fn what_is_in_flight_never_exceeds_the_credit() {
 }
 
 #[test]
-fn receiver_that_leaves_closes_the_channel_of_a_waiting_sender() {
+fn receiver_exit_closes_the_channel_of_a_blocked_sender() {
     let two = two();
     let (gate, _registration) = two.gate();
     let remote = two.remote();
@@ -263,7 +263,7 @@ fn receiver_that_leaves_closes_the_channel_of_a_waiting_sender() {
 }
 
 #[test]
-fn sender_that_leaves_before_its_end_is_no_failure_of_the_receiver() {
+fn sender_exit_before_end_does_not_fail_the_receiver() {
     let two = two();
     let (gate, _registration) = two.gate();
     let proxy = Proxy::to(two.receiver.local_addr());
@@ -272,18 +272,18 @@ fn sender_that_leaves_before_its_end_is_no_failure_of_the_receiver() {
     assert_eq!(rows(&gate), 3);
     let outlet = remote.outlet();
     drop(remote);
-    // The call has it, too, until both sides are done.
+    // The call also holds a reference until both sides are done.
     let is_over = |_| {
         assert!(matches!(gate.receive(&|_| false, SHORT), Received::Timeout));
         Arc::strong_count(&outlet) == 1
     };
     assert!((0..60).any(is_over), "the call goes on");
-    // Nothing is left of the channel that could break.
+    // The channel is fully closed, so it can no longer break.
     proxy.cut();
     assert!(matches!(gate.receive(&|_| false, SHORT), Received::Timeout));
 }
 
-/// Starts a channel by a proxy, breaks that, and gives both sides' reasons.
+/// Opens a channel through a proxy, breaks the proxy and returns the errors of both sides.
 fn broken(how: impl FnOnce(&Proxy)) -> (String, String) {
     let two = two_with(watchful());
     let (gate, _registration) = two.gate();
@@ -307,7 +307,7 @@ fn cut_connection_fails_both_sides_and_names_the_other() {
     let (sender, receiver) = broken(Proxy::cut);
     assert!(sender.contains("Sink(t)/0 on worker w2 at 127.0.0.1:"), "{sender}");
     assert!(receiver.contains("Source(t)/0 on worker w1"), "{receiver}");
-    // As the tasks pass it on.
+    // The error as a task would report it.
     for message in [sender, receiver] {
         assert!(is_broken_channel(&Error::new(Code::Unavailable, format!("in Sink(t): {message}"))), "{message}");
     }
@@ -344,7 +344,7 @@ fn channels_after_a_break_have_a_connection_of_their_own() {
     assert_eq!(rows(&gates[0]), 3);
     proxy.cut();
     reason(send_on(&broken));
-    // The first is still there, and its connection with it.
+    // The first channel still exists and keeps its connection alive.
     let again = two.dial(&deployment(1), task(2), 0, proxy.address(), encoder());
     again.send(Frame::Data(numbers(5))).expect("open");
     assert_eq!(rows(&gates[1]), 5);
@@ -371,7 +371,7 @@ fn older_incarnation_cannot_be_registered_after_a_newer_one() {
 }
 
 #[test]
-fn second_call_for_a_channel_is_refused_and_the_first_goes_on() {
+fn second_call_for_a_channel_is_refused_and_the_first_continues() {
     let two = two();
     let (gate, _registration) = two.gate();
     let first = two.remote();
@@ -383,14 +383,14 @@ fn second_call_for_a_channel_is_refused_and_the_first_goes_on() {
 }
 
 #[test]
-fn call_waits_for_its_gate_and_not_for_ever() {
+fn call_waits_for_its_gate_until_timeout() {
     let hasty = two_with(Timing { deploy: SHORT, ..timing() });
     assert!(reason(send_on(&hasty.remote())).contains("has not come to this worker within 0.3 s"));
 
     let two = two();
     let early = two.remote();
     early.send(Frame::Data(numbers(3))).expect("within the credit");
-    // Another deployment first: the call looks, and waits on.
+    // Register another deployment first: the call wakes up and keeps waiting.
     let other = DeploymentId { region: 1, ..deployment(1) };
     let _other = two.receiver.register(&other, HashMap::new()).expect("the first");
     let (gate, _registration) = two.gate();
@@ -423,9 +423,9 @@ fn peer_that_starts_late_is_reached_and_one_that_never_does_is_named() {
     assert!(reason.contains("cannot connect to 127.0.0.1:") && reason.contains("refused"), "{reason}");
 }
 
-/// Nobody would ever miss a channel that was never there, and the sender has nothing to send any more.
+/// The receiver cannot detect a channel that was never opened, and the sender has nothing more to send.
 #[test]
-fn task_hears_of_a_channel_that_breaks_after_its_end() {
+fn task_is_notified_of_a_channel_that_breaks_after_its_end() {
     let two = two_with(Timing { connect: Duration::from_secs(2), ..timing() });
     let nobody = Nobody::here();
     let remote = two.remote_by(nobody.address);
@@ -437,7 +437,7 @@ fn task_hears_of_a_channel_that_breaks_after_its_end() {
 }
 
 #[test]
-fn deployment_that_is_over_ends_its_calls_and_its_gates_are_found_no_more() {
+fn ended_deployment_closes_its_calls_and_unregisters_its_gates() {
     let two = two_with(Timing { deploy: Duration::from_secs(2), ..timing() });
     let (gate, registration) = two.gate();
     let remote = two.remote();
@@ -448,7 +448,7 @@ fn deployment_that_is_over_ends_its_calls_and_its_gates_are_found_no_more() {
     assert!(reason(send_on(&two.remote())).contains("has not come"));
 }
 
-/// A call by hand: the Open, then these frames.
+/// Makes a raw call that sends `Open` and then these frames.
 fn call(two: &Two, bodies: Vec<Body>) -> tonic::Status {
     let open = wire::Open { job: "job".into(), region: 0, incarnation: 1, operator: 1, index: 0, channel: 0 };
     let frames: Vec<_> = [Body::Open(open)]
@@ -459,7 +459,7 @@ fn call(two: &Two, bodies: Vec<Body>) -> tonic::Status {
     let address = format!("http://{}", two.receiver.local_addr());
     two.runtime.block_on(async {
         let mut client = ExchangeClient::connect(address).await.expect("it listens");
-        // Never ends by itself.
+        // The request stream never ends.
         let stream = futures::StreamExt::chain(futures::stream::iter(frames), futures::stream::pending());
         let mut answer = match client.channel(stream).await {
             Ok(answer) => answer.into_inner(),
@@ -481,7 +481,7 @@ fn data(credit_bytes: u64) -> Body {
 }
 
 #[test]
-fn sender_that_breaks_the_protocol_fails_the_task_and_is_told_why() {
+fn protocol_violation_fails_the_task_and_is_reported_to_the_sender() {
     let garbage = wire::Data { metadata: vec![1; 100].into(), body: vec![2; 100].into(), credit_bytes: 100 };
     let open = wire::Open { job: "job".into(), ..wire::Open::default() };
     let credit = CHANNEL_CREDIT_BYTES as u64;

@@ -1,32 +1,32 @@
-//! Trees as steps without branches, for rows without NaN. A processor cannot predict the way of a row through a tree, so several
-//! rows take their steps side by side, and a leaf steps to itself.
+//! Branch-free tree traversal for rows without NaN. A CPU cannot predict a row's path through a tree, so several rows
+//! are traversed in lockstep, and a leaf points to itself.
 
 use super::{Mode, Node};
 
-/// Rows that walk side by side.
+/// The number of rows that are traversed in lockstep.
 const LANES: usize = 8;
 
-/// After this many steps the walk looks whether all its rows have reached their leaves.
+/// The number of steps between checks whether all rows have reached a leaf.
 const STEPS: u32 = 4;
 
 #[derive(Debug, Clone, Copy)]
 struct Step {
     feature: u32,
     limit: f32,
-    /// The next step for a value up to the limit, and for a greater one.
+    /// The next node for a value up to `limit`, and for a greater value.
     next: [u32; 2],
 }
 
 #[derive(Debug)]
 pub struct Flat {
-    /// At the positions of the nodes.
+    /// One step per node, at the node's index.
     steps: Vec<Step>,
-    /// By tree.
+    /// The depth of each tree.
     depths: Vec<u32>,
 }
 
 impl Flat {
-    /// None: a node is no comparison with a limit.
+    /// Flattens the trees. None if a node is not a threshold comparison.
     pub fn new(nodes: &[Node], roots: &[u32]) -> Option<Flat> {
         let step = |(at, node): (u32, &Node)| {
             let Node { feature, value, yes, no, mode, .. } = *node;
@@ -56,7 +56,7 @@ impl Flat {
         Some(Flat { steps, depths })
     }
 
-    /// Finds the leaves of the first rows, and returns their number. Fewer than [`LANES`] are left.
+    /// Finds the leaves for all full groups of [`LANES`] rows, and returns the number of rows processed.
     pub fn walk(&self, tree: usize, root: u32, rows: &[f32], columns: usize, leaves: &mut [u32]) -> usize {
         let (groups, _) = leaves.as_chunks_mut::<LANES>();
         for (leaves, rows) in groups.iter_mut().zip(rows.chunks_exact(LANES * columns)) {

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-/// Every distinct value with its count: DISTINCT aggregates, and MIN and MAX that must forget.
+/// An accumulator that stores each distinct value with its count: for DISTINCT aggregates, and MIN and MAX with retractions.
 pub struct Bags<L> {
     pub of: Aggregate,
     pub value: std::marker::PhantomData<L>,
@@ -24,9 +24,9 @@ pub struct Bags<L> {
 
 #[derive(Clone, Default)]
 pub struct Bag<L> {
-    /// Counts below zero are of values whose retraction has overtaken their row; none is zero.
+    /// A negative count means that a retraction arrived before its row. Zero counts are removed.
     counts: BTreeMap<L, i64>,
-    /// Heap bytes of all entries, kept so that they need not be counted again.
+    /// The heap bytes of all entries, maintained incrementally.
     heap: usize,
 }
 
@@ -99,7 +99,7 @@ impl<L: Lane> Kind for Bags<L> {
             }
             let bag = &mut cells[rows.groups[i] as usize];
             let before = bag.heap as isize;
-            // A retraction may overtake its row: the count goes below zero until the row comes.
+            // A retraction may arrive before its row: the count is negative until the row arrives.
             bag.add(L::own(value), rows.signs.map_or(1, |signs| i64::from(signs[i])));
             added += bag.heap as isize - before;
         })?;
@@ -151,13 +151,13 @@ impl<L: Lane> Kind for Bags<L> {
 }
 
 impl<L: Lane> Bags<L> {
-    /// Each value with how often it came.
+    /// Builds the result of COLLECT: a map from each value to its count.
     fn times(&self, cells: &mut dyn Iterator<Item = &Bag<L>>) -> Result<ArrayRef> {
         let (DataType::Map(value, _), Arrow::Map(entries, _)) = (&self.of.ty, self.of.ty.to_arrow()) else {
             return Err(Error::invalid(format!("COLLECT makes a map, not {}", self.of.ty)));
         };
         let Arrow::Struct(fields) = entries.data_type().clone() else {
-            return Err(Error::invalid("the entries of a map are no rows"));
+            return Err(Error::invalid("the entries of a map are not rows"));
         };
         let (mut values, mut times, mut lengths) = (Vec::new(), Vec::new(), Vec::new());
         for bag in cells {

@@ -1,4 +1,5 @@
-//! The BITMAP aggregates over rows that stay. Over a changelog and with DISTINCT a bag keeps each value (see `bags.rs`).
+//! The BITMAP aggregates over append-only input. Over a changelog and with DISTINCT, every value is stored instead (see
+//! `bags.rs`).
 
 use super::Rows;
 use super::kinds::{Kind, get_option, needed, put_option};
@@ -11,18 +12,18 @@ use ef_proto::plan::AggregateFunction as F;
 use roaring::RoaringBitmap;
 use std::sync::Arc;
 
-/// How bitmaps become one.
+/// The operations that combine bitmaps.
 pub const OR: u8 = 0;
 pub const AND: u8 = 1;
 pub const XOR: u8 = 2;
 
-/// BITMAP_OR_AGG, BITMAP_AND_AGG, BITMAP_XOR_AGG.
+/// The accumulator for BITMAP_OR_AGG, BITMAP_AND_AGG and BITMAP_XOR_AGG.
 pub struct Bitmaps<const HOW: u8>;
 
-/// BITMAP_BUILD_AGG: of numbers.
+/// The accumulator for BITMAP_BUILD_AGG, which builds a bitmap from integers.
 pub struct Built;
 
-/// None: there was no value.
+/// One group's bitmap. None if the group has no value yet.
 #[derive(Clone, Default)]
 pub struct Bits<const HOW: u8>(Option<RoaringBitmap>);
 
@@ -121,7 +122,7 @@ impl Kind for Built {
     type Cell = Bits<OR>;
 
     fn update(&self, cells: &mut [Bits<OR>], arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<isize> {
-        // The size of a bitmap is a walk over its containers: once a group and batch.
+        // Computing a bitmap's size scans its containers, so do it once per group and batch.
         let mut touched: Vec<u32> = Vec::new();
         let mut before = 0;
         let groups = (0..rows.groups.len()).filter(|row| rows.counts(*row)).map(|row| rows.groups[row]);
@@ -151,7 +152,8 @@ impl Kind for Built {
     }
 }
 
-/// The bitmap of distinct values, each with how often it came: numbers, or bitmaps that are put together. None: of no value.
+/// Builds a bitmap from distinct values and their counts: integers are inserted, bitmaps are combined. None if there
+/// are no values.
 pub fn of_values<'a, L: Lane>(
     function: F,
     distinct: bool,
@@ -165,7 +167,7 @@ pub fn of_values<'a, L: Lane>(
         };
         let other = bitmap::read(bytes).map_err(Error::invalid)?;
         let Some(bits) = &mut bits else {
-            // An even number of equal ones leaves nothing.
+            // An even number of equal bitmaps cancels out under XOR.
             let is_there = function != F::BitmapXor || distinct || times % 2 != 0;
             bits = Some(if is_there { other } else { RoaringBitmap::new() });
             continue;
@@ -209,9 +211,9 @@ mod tests {
         column.is_valid(0).then(|| bitmap::read(column.value(0)).unwrap().iter().collect())
     }
 
-    /// Rows that come and go, parts that are merged as partial results and as state: all the same as the sets themselves.
+    /// Inserts, retractions, and merges of partial results and of state must all match plain set operations.
     #[test]
-    fn bitmaps_become_one_as_sets_do() {
+    fn bitmap_aggregates_match_set_operations() {
         for seed in 0..60 {
             let mut rng = SmallRng::seed_from_u64(seed);
             let function = [F::BitmapOr, F::BitmapAnd, F::BitmapXor][rng.random_range(0..3)];
@@ -257,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_bitmap_is_refused() {
+    fn invalid_bitmap_is_refused() {
         let (arg_ty, ty) = (DataType::Bytes, DataType::Bytes);
         let function = F::BitmapOr;
         let of = Aggregate { own: None, function, arg: Some(0), arg_ty, filter: None, distinct: false, ty };

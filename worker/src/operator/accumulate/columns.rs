@@ -1,4 +1,4 @@
-//! Columns of numbers as plain values, and results as columns of the type that the plan says.
+//! Reads numeric columns as plain values, and builds result columns of the planned type.
 
 use super::lane::Lane;
 use super::numbers::too_large;
@@ -23,7 +23,7 @@ pub fn scale_of(ty: &DataType) -> i8 {
     if let DataType::Decimal { scale, .. } = ty { *scale } else { 0 }
 }
 
-/// The values of a numeric column as doubles: in place for DOUBLE, else through `wide`.
+/// Returns a numeric column's values as doubles: borrowed for DOUBLE, otherwise converted into the buffer `wide`.
 pub fn as_f64<'a>(column: &'a ArrayRef, wide: &'a mut Vec<f64>) -> Result<&'a [f64]> {
     match column.data_type() {
         Arrow::Float64 => return Ok(column.as_primitive::<Float64Type>().values()),
@@ -37,7 +37,7 @@ pub fn as_f64<'a>(column: &'a ArrayRef, wide: &'a mut Vec<f64>) -> Result<&'a [f
     Ok(wide)
 }
 
-/// Integers of `ty`, wrapping as Flink's.
+/// Builds a column of type `ty` from integers, wrapping on overflow as Flink does.
 pub fn wrapped(ty: &DataType, values: impl Iterator<Item = Option<i64>>) -> Result<ArrayRef> {
     let cut = |value: i64| match ty {
         DataType::Int8 => i64::from(value as i8),
@@ -58,7 +58,7 @@ pub fn wrapped(ty: &DataType, values: impl Iterator<Item = Option<i64>>) -> Resu
     }
 }
 
-/// Doubles as the numeric type `ty`.
+/// Builds a column of the numeric type `ty` from doubles.
 pub fn doubles(ty: &DataType, values: impl Iterator<Item = Option<f64>>) -> Result<ArrayRef> {
     match ty {
         DataType::Float64 => Ok(Arc::new(values.collect::<Float64Array>())),
@@ -71,7 +71,7 @@ pub fn doubles(ty: &DataType, values: impl Iterator<Item = Option<f64>>) -> Resu
     }
 }
 
-/// Decimals of `ty`, checked against its digits.
+/// Builds a decimal column of type `ty`. Fails if a value exceeds its precision.
 pub fn wide(ty: &DataType, values: impl Iterator<Item = Result<Option<i128>>>) -> Result<ArrayRef> {
     let precision = if let DataType::Decimal { precision, .. } = ty { *precision } else { 38 };
     let limit = 10i128.checked_pow(u32::from(precision)).unwrap_or(i128::MAX);

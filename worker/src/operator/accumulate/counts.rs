@@ -1,4 +1,4 @@
-//! ML_COUNTS: how often each number came. Its result is also its partial result.
+//! ML_COUNTS: counts the occurrences of each number. Its result is also its partial result.
 
 use super::Rows;
 use super::kinds::{Kind, needed};
@@ -10,7 +10,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::{ArrayRef, BinaryArray};
 use std::sync::Arc;
 
-/// Memory of one number in the map.
+/// The estimated memory of one map entry.
 const ENTRY_BYTES: usize = 32;
 
 pub struct NumberCounts;

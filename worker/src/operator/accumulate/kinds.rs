@@ -1,5 +1,5 @@
-//! The aggregate functions as kinds of accumulator: what a group keeps (a [`State`]), how rows change it, what
-//! comes out. Each kind's `update` is one loop over a batch, specialised by type.
+//! The accumulators of the aggregate functions. Each defines a group's [`State`], how rows update it, and the result.
+//! Each `update` is one loop over a batch, specialised by type.
 
 use super::Rows;
 use super::columns::ints;
@@ -10,16 +10,15 @@ use arrow_array::{Array, ArrayRef, Int64Array};
 use ef_proto::plan::{Aggregate, AggregateFunction as F};
 use std::sync::Arc;
 
-/// One way to aggregate.
+/// The implementation of one aggregate function over per-group state cells.
 pub trait Kind: Send + 'static {
     type Cell: State + 'static;
 
-    /// Takes in the rows; answers with the heap bytes added, less those that went: the change of the sum of
-    /// [`State::heap_bytes`] over the cells.
+    /// Applies the rows to their groups' cells. Returns the net change of [`State::heap_bytes`] over all cells.
     fn update(&self, cells: &mut [Self::Cell], arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<isize>;
     fn finish(&self, cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<ArrayRef>;
 
-    /// The state columns of the plan ([`Aggregate::state_types`]).
+    /// Returns the partial results as the planned state columns ([`Aggregate::state_types`]).
     fn states(&self, _cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<Vec<ArrayRef>> {
         Err(Error::new(Code::Internal, "this aggregate has no partial result: the planner must use a single phase"))
     }
@@ -29,7 +28,7 @@ pub trait Kind: Send + 'static {
     }
 }
 
-/// COUNT.
+/// The accumulator for COUNT.
 pub struct Counts;
 
 impl Kind for Counts {
@@ -62,7 +61,7 @@ impl Kind for Counts {
     }
 }
 
-/// MIN and MAX of words.
+/// The accumulator for MIN and MAX of fixed-width values.
 pub struct Extremes<T, const MAX: bool> {
     pub of: Aggregate,
     pub value: std::marker::PhantomData<T>,
@@ -77,7 +76,7 @@ where
     fn update(&self, cells: &mut [Extreme<T, MAX>], arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<isize> {
         T::read(needed(arg)?, |i, value| {
             if rows.counts(i) {
-                // Never fails: a comparison of words.
+                // Cannot fail: it only compares fixed-width values.
                 let _ = cells[rows.groups[i] as usize].add(value);
             }
         })?;
@@ -103,7 +102,7 @@ where
     }
 }
 
-/// MIN and MAX of strings and bytes.
+/// The accumulator for MIN and MAX of strings and bytes.
 pub struct Texts<const MAX: bool> {
     pub of: Aggregate,
 }
@@ -112,7 +111,7 @@ pub struct Texts<const MAX: bool> {
 pub struct Text<const MAX: bool>(Option<Box<[u8]>>);
 
 impl<const MAX: bool> Text<MAX> {
-    /// Answers with the heap bytes added.
+    /// Updates the minimum or maximum and returns the change in heap bytes.
     fn add(&mut self, value: &[u8]) -> isize {
         let before = self.heap_bytes() as isize;
         let better = self.0.as_deref().is_none_or(|now| if MAX { value > now } else { value < now });
@@ -189,8 +188,8 @@ impl<const MAX: bool> Kind for Texts<MAX> {
     }
 }
 
-/// FIRST_VALUE and LAST_VALUE: by arrival, which panes and retractions must not mix up, so values keep a sequence
-/// number. Without retraction one value is kept.
+/// The accumulator for FIRST_VALUE and LAST_VALUE. Values carry a sequence number, so that merging panes and
+/// retractions preserve arrival order. Without retractions only one value is stored.
 pub struct Arrivals<L> {
     pub of: Aggregate,
     pub retracting: bool,
@@ -199,13 +198,13 @@ pub struct Arrivals<L> {
 
 #[derive(Clone, Default)]
 pub struct Arrived<L> {
-    /// In order of arrival.
+    /// The values with their sequence numbers, in arrival order.
     values: Vec<(u64, L)>,
     last: bool,
     all: bool,
 }
 
-/// Bytes of a kept value.
+/// The estimated memory of one stored value.
 fn arrival_bytes<L: Lane>(value: &L) -> isize {
     (value.heap_bytes() + 40) as isize
 }

@@ -1,5 +1,5 @@
-//! The three forms in which accumulators keep single values: an i64 whose order is SQL's order (integers, dates,
-//! timestamps, booleans, floats), an i128 (decimals), bytes (strings). Plus their bytes in state.
+//! The three representations in which accumulators store values, and their state encoding: an `i64` that sorts in SQL
+//! order (integers, dates, timestamps, booleans, floats), an `i128` (decimals), and bytes (strings).
 
 use crate::error::{Code, Error, Result};
 use crate::keys::{as_i64, from_i64};
@@ -13,7 +13,7 @@ use ef_proto::keys::float_bits;
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
-/// The place of a double in SQL's order: NaN last, both zeros at 0. Its own inverse, on the bits.
+/// Maps a double to an `i64` that sorts in SQL order: NaN last, both zeros as 0. The bit transformation is its own inverse.
 #[inline(always)]
 pub fn ordinal(value: f64) -> i64 {
     flip(float_bits(value) as i64)
@@ -29,12 +29,12 @@ const fn flip(bits: i64) -> i64 {
     bits ^ (((bits >> 63) as u64) >> 1) as i64
 }
 
-/// A value as an accumulator keeps it.
+/// A type in which accumulators store SQL values.
 pub trait Lane: Ord + Clone + Default + Send + 'static {
     type View<'a>: Copy + Ord;
 
     fn own(view: Self::View<'_>) -> Self;
-    /// Calls `each` for the rows of `column`, NULL or not: the caller's mask says which count.
+    /// Calls `each` for every row of `column`, including NULLs; the caller's mask decides which rows count.
     fn read(column: &ArrayRef, each: impl FnMut(usize, Self::View<'_>)) -> Result<()>;
     fn build(ty: &DataType, values: Vec<Option<Self>>) -> Result<ArrayRef>;
     fn put(&self, out: &mut Vec<u8>);
@@ -42,7 +42,7 @@ pub trait Lane: Ord + Clone + Default + Send + 'static {
     fn heap_bytes(&self) -> usize {
         0
     }
-    /// None for numbers.
+    /// The value as bytes; None for numbers.
     fn as_bytes(&self) -> Option<&[u8]> {
         None
     }
@@ -204,7 +204,7 @@ impl Lane for Box<[u8]> {
     }
 }
 
-/// The next bytes of a state value.
+/// Consumes the next `N` bytes of an encoded state value.
 pub fn take<const N: usize>(input: &mut &[u8]) -> Result<[u8; N]> {
     let (value, rest) =
         input.split_first_chunk::<N>().ok_or_else(|| Error::corrupt("a value in the state is cut short"))?;

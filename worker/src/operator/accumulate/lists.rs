@@ -1,4 +1,4 @@
-//! ARRAY_AGG: all values of a group in order of arrival, NULL among them.
+//! ARRAY_AGG: collects all values of a group in arrival order, including NULLs.
 
 use super::Rows;
 use super::kinds::{Kind, get_option, needed, put_option};
@@ -19,7 +19,7 @@ pub struct Lists<L> {
 
 #[derive(Clone, Default)]
 pub struct List<L> {
-    /// Each with its place in the order of arrival.
+    /// The values, each with its arrival sequence number.
     values: Vec<(u64, Option<L>)>,
     heap: usize,
 }
@@ -90,7 +90,7 @@ impl<L: Lane> Kind for Lists<L> {
         Ok(added)
     }
 
-    /// A group without rows has no array.
+    /// Builds the arrays. A group without rows yields NULL.
     fn finish(&self, cells: &mut dyn Iterator<Item = &List<L>>) -> Result<ArrayRef> {
         let (DataType::Array(item), arrow_schema::DataType::List(field)) = (&self.of.ty, self.of.ty.to_arrow()) else {
             return Err(Error::invalid(format!("ARRAY_AGG makes an array, not {}", self.of.ty)));

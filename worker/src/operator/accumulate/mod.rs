@@ -1,8 +1,8 @@
-//! Accumulators in columns: for each aggregate of the plan one vector of cells, indexed by group. Rows come in by
-//! batches with their groups; results, partial results and state bytes go out by groups.
+//! Columnar accumulators: one vector of cells per aggregate, indexed by group. Input arrives as batches with a group
+//! index per row; results, partial results and encoded state are read per group.
 //!
-//! SQL's rules: COUNT of nothing is 0, every other aggregate of nothing NULL; NULLs are skipped; integers wrap,
-//! decimals fail on overflow. Which group a row belongs to is the caller's affair.
+//! SQL semantics: COUNT of no rows is 0 and every other aggregate is NULL; NULLs are skipped; integers wrap and
+//! decimals fail on overflow. The caller assigns rows to groups.
 
 use crate::error::{Code, Error, Result};
 use crate::expr::known_as;
@@ -39,14 +39,14 @@ use own::Own;
 pub use rewrite::Rewrite;
 use sums::{RetractableSpread, Spread, Sums};
 
-/// The rows of one update: row i of the arguments goes to group `groups[i]`.
+/// The rows of one accumulator update: row `i` of the arguments belongs to group `groups[i]`.
 pub struct Rows<'a> {
     groups: &'a [u32],
     /// Rows that count: the argument is not NULL and the FILTER is TRUE. None: all.
     mask: Option<&'a BooleanBuffer>,
     /// 1 adds, -1 retracts. None: all add.
     signs: Option<&'a [i8]>,
-    /// Number of the batch's first row in order of arrival, and where in the batch the rows were.
+    /// The arrival sequence number of the batch's first row, and the positions of these rows in the batch.
     first: u64,
     at: Selection<'a>,
 }
@@ -102,7 +102,7 @@ trait Accumulator: Any + Send {
     fn states(&self, groups: &[u32]) -> Result<Vec<ArrayRef>>;
     fn finish(&self, groups: &[u32]) -> Result<ArrayRef>;
     fn put(&self, group: u32, out: &mut Vec<u8>);
-    /// Merges what `put` wrote into the group; answers with its latest arrival.
+    /// Merges state encoded by `put` into the group, and returns its highest arrival sequence number.
     fn merge_bytes(&mut self, group: u32, input: &mut &[u8]) -> Result<u64>;
     fn reset(&mut self, group: u32);
     fn clear(&mut self);
@@ -112,12 +112,12 @@ trait Accumulator: Any + Send {
 struct Column<K: Kind> {
     kind: K,
     cells: Vec<K::Cell>,
-    /// The sum of the cells' heap bytes; kept as a sum, or else a rounding of any of its changes would add up.
+    /// The sum of the cells' heap bytes. It must be exact, because rounding errors would accumulate.
     heap: usize,
 }
 
 impl<K: Kind> Column<K> {
-    /// Merges into a cell; nothing but that where cells have no heap.
+    /// Merges `other` into a group's cell and updates `heap`, which costs nothing for cells without heap data.
     #[inline(always)]
     fn merge_cell(&mut self, group: u32, other: &K::Cell) -> Result<()> {
         let cell = &mut self.cells[group as usize];
@@ -189,7 +189,7 @@ fn column<K: Kind>(kind: K) -> Box<dyn Accumulator> {
     Box::new(Column { kind, cells: Vec::new(), heap: 0 })
 }
 
-/// The accumulator of one aggregate.
+/// Creates the accumulator for one aggregate.
 fn accumulator(of: &Aggregate, retracting: bool) -> Result<Box<dyn Accumulator>> {
     if of.function == F::Own {
         return Ok(Box::new(Own::new(of)?));
@@ -270,13 +270,13 @@ impl Accumulators {
         columns
     }
 
-    /// Makes room for groups below `groups`.
+    /// Grows the accumulators to at least `groups` groups.
     pub fn resize(&mut self, groups: usize) {
         self.list.iter_mut().for_each(|(_, accumulator)| accumulator.resize(groups));
     }
 
-    /// Adds (or, by `signs`, retracts) row i of `columns` to group `groups[i]`. `first` numbers the batch's first
-    /// row by arrival, `at` says where in that batch the rows were.
+    /// Adds row `i` of `columns` to group `groups[i]`, or retracts it if `signs[i]` is negative. `first` is the arrival
+    /// sequence number of the batch's first row, and `at` holds the rows' positions in that batch.
     pub fn update(
         &mut self,
         groups: &[u32],
@@ -288,7 +288,7 @@ impl Accumulators {
         for (of, accumulator) in &mut self.list {
             let arg = of.arg.map(|arg| &columns[arg]);
             let nulls = match arg {
-                // A column of type NULL has no null buffer, but no values either.
+                // A column of type NULL has no null buffer, although all its rows are NULL.
                 Some(arg) if arg.data_type() == &arrow_schema::DataType::Null => {
                     Some(BooleanBuffer::new_unset(arg.len()))
                 }
@@ -327,7 +327,7 @@ impl Accumulators {
         Ok(())
     }
 
-    /// Partial results of the groups.
+    /// Returns the partial results of the groups.
     pub fn states(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
         let mut columns = Vec::new();
         for (_, accumulator) in &self.list {
@@ -336,18 +336,18 @@ impl Accumulators {
         Ok(columns)
     }
 
-    /// Results of the groups, one column an aggregate.
+    /// Returns the final results of the groups, one column per aggregate.
     pub fn finish(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
         self.list.iter().map(|(_, accumulator)| accumulator.finish(groups)).collect()
     }
 
-    /// Appends the state of a group.
+    /// Appends a group's encoded state to `out`.
     pub fn put(&self, group: u32, out: &mut Vec<u8>) {
         self.list.iter().for_each(|(_, accumulator)| accumulator.put(group, out));
     }
 
-    /// Merges a state that [`Accumulators::put`] wrote into a group (into a fresh one: restores it); answers with
-    /// the latest arrival in it.
+    /// Merges state encoded by [`Accumulators::put`] into a group, which restores it if the group is empty. Returns the
+    /// state's highest arrival sequence number.
     pub fn merge_bytes(&mut self, group: u32, input: &mut &[u8]) -> Result<u64> {
         let mut latest = 0;
         for (_, accumulator) in &mut self.list {
@@ -356,7 +356,7 @@ impl Accumulators {
         Ok(latest)
     }
 
-    /// The group as if new.
+    /// Resets a group to its empty state.
     pub fn reset(&mut self, group: u32) {
         self.list.iter_mut().for_each(|(_, accumulator)| accumulator.reset(group));
     }
@@ -377,7 +377,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn memory_of_retracted_values_is_given_back() {
+    fn memory_of_retracted_values_is_freed() {
         let call = |function, distinct| Aggregate {
             own: None,
             function,
@@ -396,7 +396,7 @@ mod tests {
             accumulators.resize(1);
             let empty = accumulators.memory_bytes();
             for round in 0..10 {
-                // Retractions before their rows too.
+                // Include retractions that arrive before their rows.
                 for sign in if round % 2 == 0 { [1, -1] } else { [-1, 1] } {
                     let columns = std::slice::from_ref(&column);
                     let arrivals = matches!(of.function, F::FirstValue | F::LastValue);
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_values_of_many_slices_count_once_in_what_they_are_merged_to() {
+    fn equal_values_from_many_slices_count_once_after_merging() {
         let of = Aggregate {
             own: None,
             function: F::Count,

@@ -1,4 +1,4 @@
-//! Arrays, maps and rows as values: an accumulator of bytes keeps them in Arrow's row format.
+//! Aggregates over arrays, maps and rows: values are encoded in Arrow's row format and passed to a bytes accumulator.
 
 use super::{Accumulator, Rows, accumulator};
 use crate::error::{Context, Error, Result};

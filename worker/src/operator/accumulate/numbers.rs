@@ -1,32 +1,32 @@
-//! The accumulators of fixed width: counts, sums and means, variances, extremes of values that fit a word. One cell
-//! a group, so that a row touches one cache line; each rule is a few lines on a cell.
+//! Fixed-width accumulator state: counts, sums and means, variances, and MIN and MAX of fixed-width values. There is
+//! one cell per group, so that a row touches one cache line.
 
 use super::lane::{Lane, take};
 use crate::error::{Error, Result};
 
-/// What one group of a fixed-width accumulator knows. `T` is an argument's value.
+/// One group's state in a fixed-width accumulator. `T` is the argument's value type.
 pub trait Cell<T>: Copy + Default + Send {
     fn add(&mut self, value: T) -> Result<()>;
     fn retract(&mut self, value: T) -> Result<()>;
 }
 
-/// The parts of a cell that do not depend on the argument's type.
+/// The operations on a group's accumulator state that do not depend on the argument type.
 pub trait State: Clone + Default + Send {
-    /// Takes in what another cell knows about other rows.
+    /// Merges another cell's state into this one.
     fn merge(&mut self, other: &Self) -> Result<()>;
     fn put(&self, out: &mut Vec<u8>);
     fn get(input: &mut &[u8]) -> Result<Self>;
-    /// Bytes beyond the cell itself.
+    /// The heap memory used in addition to the cell itself.
     fn heap_bytes(&self) -> usize {
         0
     }
-    /// The latest arrival it remembers; 0 where arrival does not matter.
+    /// The highest arrival sequence number in the state; 0 if arrival order does not matter.
     fn sequence(&self) -> u64 {
         0
     }
 }
 
-/// Sum of integers (wrapping, as Flink's) and how many; also of doubles and decimals.
+/// The running sum and count of integers (wrapping, as in Flink), doubles or decimals.
 #[derive(Clone, Copy, Default)]
 pub struct Sum<S> {
     pub sum: S,
@@ -83,7 +83,7 @@ pub fn too_large() -> Error {
     Error::invalid("a sum of decimals has more than 38 digits: cast the argument to DOUBLE or to a smaller scale")
 }
 
-/// COUNT.
+/// One group's state for COUNT.
 #[derive(Clone, Copy, Default)]
 pub struct Count {
     pub n: i64,
@@ -105,7 +105,7 @@ impl State for Count {
     }
 }
 
-/// Count, mean, sum of squared distances from the mean: Welford's update, Chan's merge.
+/// Variance state: count, mean and sum of squared deviations, using Welford's update and Chan's merge.
 #[derive(Clone, Copy, Default)]
 pub struct Moments {
     pub n: i64,
@@ -162,7 +162,7 @@ impl State for Moments {
     }
 }
 
-/// A double in two parts, exact to about 32 digits: sums of squares may be taken back without a trace.
+/// A double-double number, accurate to about 32 digits, so that squares can be retracted from a sum without residual error.
 #[derive(Clone, Copy, Default)]
 struct Twin(f64, f64);
 
@@ -201,8 +201,8 @@ impl Twin {
     }
 }
 
-/// Count, sum and sum of squares of values that may be retracted. Welford's update taken back leaves rounding errors
-/// of the values that went; these sums do not.
+/// Variance state for retractable input: count, sum and sum of squares. Reversing Welford's update would leave rounding
+/// errors from retracted values; these sums do not.
 #[derive(Clone, Copy, Default)]
 pub struct Powers {
     n: i64,
@@ -259,7 +259,7 @@ impl State for Powers {
     }
 }
 
-/// MIN or MAX of values that fit a word.
+/// One group's state for MIN or MAX of fixed-width values.
 #[derive(Clone, Copy, Default)]
 pub struct Extreme<T, const MAX: bool> {
     pub value: T,

@@ -1,5 +1,5 @@
-//! Aggregates of one's own: a module adds rows to states, merges states and makes results of them. The states are its bytes,
-//! and are kept here.
+//! User-defined aggregate functions: a WebAssembly module adds rows to states, merges states and computes results. The
+//! states are opaque bytes, stored here.
 
 use super::lane::Lane;
 use super::{Accumulator, Rows};
@@ -18,10 +18,10 @@ type State = Option<Box<[u8]>>;
 pub struct Own {
     function: Function,
     ty: DataType,
-    /// None: no row was added.
+    /// The state of each group; None if no row was added.
     states: Vec<State>,
     heap: usize,
-    /// By group, its place among those of an update; at rest all are [`NOWHERE`].
+    /// For each group, its index among the groups of the current update. All are [`NOWHERE`] between updates.
     places: Vec<u32>,
 }
 
@@ -44,7 +44,7 @@ impl Own {
         Arc::new(BinaryArray::from_iter(groups.iter().map(|group| self.states[*group as usize].as_deref())))
     }
 
-    /// Calls the part of the aggregate that makes new states of those of the groups.
+    /// Calls the module function with suffix `end`, and replaces the groups' states with its result.
     fn change(
         &mut self,
         end: &str,
@@ -63,7 +63,7 @@ impl Own {
         Ok(())
     }
 
-    /// Adds or takes back the chosen rows.
+    /// Adds or retracts the chosen rows.
     fn apply(&mut self, end: &str, arg: Option<&ArrayRef>, rows: &Rows<'_>, chosen: &BooleanArray) -> Result<()> {
         let (mut groups, mut of_rows) = (Vec::new(), Vec::new());
         for (i, group) in rows.groups.iter().enumerate() {
@@ -99,7 +99,7 @@ impl Accumulator for Own {
         }
     }
 
-    /// Rows are added before others are taken back: no state has less than nothing.
+    /// Applies all additions before the retractions, so that no row is retracted before it was added.
     fn update(&mut self, arg: Option<&ArrayRef>, rows: &Rows<'_>) -> Result<()> {
         let chosen = |adds: bool| -> BooleanArray {
             let is_chosen = |i| rows.counts(i) && rows.signs.is_none_or(|signs| signs[i] > 0) == adds;
@@ -121,7 +121,7 @@ impl Accumulator for Own {
                 self.set(*group, Some(theirs.clone()));
                 continue;
             }
-            // One call merges one state into each group.
+            // A call can merge only one state per group, so flush if this group is already pending.
             if self.places[*group as usize] != NOWHERE {
                 self.merge_all(&mut to, &mut merged)?;
             }
@@ -174,7 +174,7 @@ impl Accumulator for Own {
 }
 
 impl Own {
-    /// Merges a state into each of these groups, which are different ones.
+    /// Merges one state into each of these groups, which must be distinct.
     fn merge_all(&mut self, groups: &mut Vec<u32>, states: &mut Vec<Option<&[u8]>>) -> Result<()> {
         groups.iter().for_each(|group| self.places[*group as usize] = NOWHERE);
         if !groups.is_empty() {

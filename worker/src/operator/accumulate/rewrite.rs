@@ -1,5 +1,5 @@
-//! States as another list of aggregates has written them, for the one that goes on with them: what both have stays, byte for
-//! byte.
+//! Migrates accumulator state written for one list of aggregates to another list. The state of aggregates in both lists
+//! is copied unchanged.
 
 use super::{Accumulator, accumulator};
 use crate::error::{Code, Error, Result};
@@ -7,20 +7,20 @@ use ef_proto::plan::Aggregate;
 
 pub struct Rewrite {
     written: Vec<Box<dyn Accumulator>>,
-    /// Where the state of each of them ends.
+    /// The end offset of each old aggregate's state in the current group.
     ends: Vec<usize>,
     parts: Vec<Part>,
 }
 
-/// What becomes the state of an aggregate.
+/// The source of a new aggregate's state.
 enum Part {
     Written(usize),
-    /// That of no rows.
+    /// The encoded state of an empty group.
     Fresh(Vec<u8>),
 }
 
 impl Rewrite {
-    /// `from`: see [`ef_proto::plan::Heir`].
+    /// Creates the migration. `from` maps the new aggregates to the old ones; see [`ef_proto::plan::Heir`].
     pub fn new(written: &[Aggregate], now: &[Aggregate], from: &[usize], retracting: bool) -> Result<Rewrite> {
         let empty = |of: &Aggregate| -> Result<Box<dyn Accumulator>> {
             let mut accumulator = accumulator(of, retracting)?;
@@ -40,7 +40,7 @@ impl Rewrite {
         Ok(Rewrite { written: written.iter().map(empty).collect::<Result<_>>()?, ends: Vec::new(), parts })
     }
 
-    /// Takes the state of a group from `input`, and appends to `out` what it is now.
+    /// Reads one group's old state from `input` and appends the migrated state to `out`.
     pub fn group(&mut self, input: &mut &[u8], out: &mut Vec<u8>) -> Result<()> {
         let state = *input;
         self.ends.clear();

@@ -1,4 +1,4 @@
-//! SUM, AVG, STDDEV and VAR as kinds of accumulator.
+//! The accumulators for SUM, AVG, STDDEV and VAR.
 
 use super::Rows;
 use super::columns::{as_f64, decimals, doubles, ints, scale_of, wide, wrapped};
@@ -13,15 +13,15 @@ use ef_proto::plan::{Aggregate, AggregateFunction as F};
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
-/// SUM and AVG; the type parameter is the sum's.
+/// The accumulator for SUM and AVG; `S` is the type of the sum.
 pub struct Sums<S> {
     pub of: Aggregate,
     pub sum: std::marker::PhantomData<S>,
 }
 
-/// A type that sums are kept in.
+/// A numeric type in which sums are accumulated.
 pub trait Total: Copy + Default + Send + 'static {
-    /// The values of a column: in place, or through `wide`.
+    /// Returns a column's values: borrowed if possible, otherwise converted into the buffer `wide`.
     fn values<'a>(column: &'a ArrayRef, wide: &'a mut Vec<Self>) -> Result<&'a [Self]>;
     fn column(ty: &DataType, sums: impl Iterator<Item = Option<Self>>) -> Result<ArrayRef>;
     fn means<'a>(of: &Aggregate, cells: impl Iterator<Item = &'a Sum<Self>>) -> Result<ArrayRef>;
@@ -98,7 +98,7 @@ where
         }
     }
 
-    /// The sums and, for AVG, how many values each stands for; a SUM is only there or not.
+    /// Returns the partial sums and, for AVG, their counts. For SUM, NULL marks a group without values.
     fn states(&self, cells: &mut dyn Iterator<Item = &Sum<S>>) -> Result<Vec<ArrayRef>> {
         let (avg, cells) = (self.of.function == F::Avg, cells.collect::<Vec<_>>());
         let ty = self.of.state_types().into_iter().next().unwrap_or(DataType::Null);
@@ -124,7 +124,7 @@ where
     }
 }
 
-/// The mean of decimals with `more` digits of scale, rounded half up.
+/// The mean of decimals, with the scale increased by `more` digits and rounded half up.
 fn mean(cell: &Sum<i128>, more: i32) -> Result<Option<i128>> {
     if cell.n == 0 {
         return Ok(None);
@@ -139,18 +139,18 @@ fn mean(cell: &Sum<i128>, more: i32) -> Result<Option<i128>> {
     Ok(Some(if rest.unsigned_abs() * 2 >= n.unsigned_abs() { whole + rest.signum() * n.signum() } else { whole }))
 }
 
-/// STDDEV and VAR.
+/// The accumulator for STDDEV and VAR.
 pub struct Spread {
     pub of: Aggregate,
 }
 
-/// NULL without rows; the sample forms also with one row.
+/// Computes the variance or standard deviation. NULL without rows, and for the sample forms also with one row.
 fn spread(function: F, cell: &Moments) -> Option<f64> {
     let sample = matches!(function, F::StddevSamp | F::VarSamp);
     if cell.n <= i64::from(sample) {
         return None;
     }
-    // Retraction can leave a little below zero. Not `max`: a NaN must stay one.
+    // Retraction can leave a slightly negative value. Do not use `max`: NaN must stay NaN.
     let m2 = if cell.m2 < 0.0 { 0.0 } else { cell.m2 };
     let variance = m2 / (cell.n - i64::from(sample)) as f64;
     Some(if matches!(function, F::StddevPop | F::StddevSamp) { variance.sqrt() } else { variance })
@@ -186,7 +186,7 @@ impl Kind for Spread {
     }
 }
 
-/// STDDEV and VAR over a changelog.
+/// The accumulator for STDDEV and VAR over a changelog.
 pub struct RetractableSpread {
     pub of: Aggregate,
 }

@@ -1,9 +1,9 @@
-//! The session under random interleavings of orders, reconnects and agents' events.
+//! Tests the session under random interleavings of commands, reconnects and agent events.
 
 use super::*;
 use proptest::prelude::*;
 
-/// What may happen next.
+/// One random step of the test.
 #[derive(Clone, Debug)]
 enum Op {
     Connect,
@@ -11,7 +11,7 @@ enum Op {
     Welcome {
         term: u64,
     },
-    /// `kept`: the term, if it is a new one, can be written down.
+    /// A command from the coordinator. `kept`: whether persisting a new term succeeds.
     Order {
         term: u64,
         region: u32,
@@ -19,7 +19,7 @@ enum Op {
         command: Command,
         kept: bool,
     },
-    /// Of one of the agents that there are.
+    /// An event from one of the existing agents.
     Agent {
         which: usize,
         event: rpc::Event,
@@ -45,7 +45,7 @@ fn op() -> impl Strategy<Value = Op> {
     ];
     let order = (0..4u64, 0..2u32, 1..6u64, command, prop::bool::weighted(0.9));
     let order = order.prop_map(|(term, region, incarnation, command, kept)| {
-        // Mostly the leader that there is.
+        // Mostly use the current leader's term.
         Op::Order { term: 5 + term / 2, region, incarnation, command, kept }
     });
     let event = prop_oneof![
@@ -67,20 +67,20 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// The other sides of the session, as naively as can be: its agents, and what the coordinator must have heard.
+/// A naive model of the session's environment: its agents, and the reports that the coordinator must receive.
 #[derive(Default)]
 struct World {
     now: u64,
     up: bool,
     welcomed: bool,
     term: u64,
-    /// With the time since when each is on its way out.
+    /// The agents, each with the time at which it began to stop.
     agents: BTreeMap<DeploymentId, Option<u64>>,
     cancelled: BTreeSet<DeploymentId>,
-    /// Acks that the agents gave, of epochs that are not over and of deployments that are not cancelled.
+    /// Acks from the agents for epochs in progress, of deployments that are not cancelled.
     wanted: BTreeSet<(DeploymentId, Epoch, SubtaskId)>,
     over: BTreeMap<DeploymentId, Epoch>,
-    /// Heard on this stream.
+    /// Acks received on the current stream.
     heard: BTreeSet<(DeploymentId, Epoch, SubtaskId)>,
 }
 
@@ -113,7 +113,7 @@ impl World {
         }
     }
 
-    /// An order that has effect.
+    /// Updates the model for a command that takes effect.
     fn obeyed(&mut self, id: &DeploymentId, command: &Command) {
         let region = |other: &DeploymentId| other.job == id.job && other.region == id.region;
         match command {
@@ -156,7 +156,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn no_interleaving_loses_an_ack_or_lets_the_past_have_effect(ops in prop::collection::vec(op(), 1..120)) {
+    fn no_interleaving_loses_an_ack_or_applies_a_stale_command(ops in prop::collection::vec(op(), 1..120)) {
         let mut session = Session::new(identity(5));
         let mut world = World { term: 5, ..World::default() };
         for op in ops {
@@ -169,7 +169,7 @@ proptest! {
                     prop_assert_eq!(actions, []);
                 }
                 Op::Welcome { term } => {
-                    // The coordinator answers a Hello, which it must have heard.
+                    // The coordinator sends a `Welcome` only after it has received the `Hello`.
                     while world.pull(&mut session) {}
                     let body = OrderBody::Welcome { heartbeat_interval_ms: 1, heartbeat_timeout_ms: 1, deleted_sites: vec![], ended_jobs: vec![], site_connected: false };
                     let mut actions = session.step(Event::Order(Order { term, body }), world.now);
@@ -227,7 +227,7 @@ proptest! {
                     let actions = session.step(Event::Agent { deployment: id.clone(), event }, world.now);
                     world.execute(&actions);
                     if !session.deployments.contains_key(&id) {
-                        // Forgotten: should it be deployed once more, it is another.
+                        // The deployment is forgotten: if it is deployed again, it counts as a new one.
                         world.cancelled.remove(&id);
                         world.over.remove(&id);
                     }
@@ -243,7 +243,7 @@ proptest! {
                     }
                 }
             }
-            // Every region's newest deployment has its agent, or waits for one of the job that still has time to leave.
+            // Every region's newest deployment has an agent, or waits for a deployment of the job that still has time to stop.
             for held in session.hello().deployments.iter().filter(|held| held.phase == Phase::Starting) {
                 let id = &held.deployment;
                 let waits = world.agents.values().flatten().any(|since| since + LEAVE_MS > world.now);
@@ -251,7 +251,7 @@ proptest! {
                 prop_assert!(world.agents.contains_key(id) || waits || late, "{} neither starts nor waits", id);
             }
             if world.welcomed {
-                // Without having it said.
+                // Pull from a clone, so that the session's own reports stay queued.
                 let mut ahead = session.clone();
                 let mut heard = world.heard.clone();
                 while let Some(report) = ahead.pull() {

@@ -1,4 +1,4 @@
-//! A TCP proxy that can cut its connections, or leave them open and carry nothing more.
+//! A TCP proxy that can close its connections, or keep them open and stop forwarding.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -37,7 +37,7 @@ impl Proxy {
                 let client = client.expect("a connection");
                 let server = TcpStream::connect(target).expect("the target listens");
                 let handle = |socket: &TcpStream| socket.try_clone().expect("a handle");
-                // Before anything gets through: who has seen that may cut it.
+                // Record the connection before forwarding, so that a test that has seen data can cut it.
                 accepting.state.lock().expect("no panic").connections.extend([handle(&client), handle(&server)]);
                 for (from, to) in [(handle(&client), handle(&server)), (server, client)] {
                     let shared = accepting.clone();
@@ -52,14 +52,14 @@ impl Proxy {
         self.address
     }
 
-    /// Closes the connections that there are. New ones are welcome.
+    /// Closes the existing connections. New ones are still accepted.
     pub fn cut(&self) {
         for connection in self.shared.state.lock().expect("no panic").connections.drain(..) {
             let _ = connection.shutdown(Shutdown::Both);
         }
     }
 
-    /// From now on nothing is carried, and nobody is told.
+    /// Stops forwarding without closing any connection.
     pub fn freeze(&self) {
         self.shared.state.lock().expect("no panic").frozen = true;
     }
@@ -72,7 +72,7 @@ impl Drop for Proxy {
         (state.over, state.frozen) = (true, false);
         drop(state);
         self.shared.thawed.notify_all();
-        // So that the accepting thread looks.
+        // Wake the accepting thread, so that it sees the stop flag.
         let _ = TcpStream::connect(self.address);
     }
 }

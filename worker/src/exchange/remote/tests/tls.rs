@@ -1,4 +1,4 @@
-//! The exchange of workers with certificates: it takes the worker that the placement names, and no other.
+//! Tests the exchange over TLS: it accepts only the worker that the placement names.
 
 use super::*;
 use crate::testing::{authority, credentials};
@@ -11,7 +11,7 @@ fn current(authority: &Authority, role: Role, name: &str) -> Current {
     Current::new(credentials(authority, role, name)).expect("usable")
 }
 
-/// Worker w2 receives what worker w1 is to send; this one sends.
+/// Worker w2 expects a channel from worker w1; `sender` are the credentials that actually connect.
 fn two_known(authority: &Authority, sender: Current) -> Two {
     let mut two = two();
     let _inside = two.runtime.enter();
@@ -59,7 +59,7 @@ fn worker_that_the_placement_does_not_name_is_refused_and_the_channel_stays_free
 }
 
 #[test]
-fn only_workers_of_the_cluster_are_heard() {
+fn only_workers_of_the_cluster_are_accepted() {
     let own = authority();
     let root = own.root().expect("readable");
     let two = two_known(&own, current(&own, Role::Worker, "w1"));
@@ -80,7 +80,7 @@ fn only_workers_of_the_cluster_are_heard() {
 }
 
 #[test]
-fn sites_rows_are_taken_of_the_clusters_coordinator_alone() {
+fn site_rows_are_accepted_only_from_the_clusters_coordinator() {
     let own = authority();
     let two = two_known(&own, current(&own, Role::Worker, "w1"));
     let hello = || Hello { stream: "s".into(), site: "a".into(), ..Hello::default() };
@@ -100,7 +100,7 @@ fn sites_rows_are_taken_of_the_clusters_coordinator_alone() {
     }
 }
 
-/// How a call ends; None: there was no connection.
+/// Returns the final status of a call, or None if connecting failed.
 async fn call_by(two: &Two, way: &Way) -> Option<tonic::Status> {
     let endpoint = Endpoint::from_shared(format!("http://{}", two.receiver.local_addr())).expect("an URL");
     let connection = way.connect(&endpoint).await.ok()?;
