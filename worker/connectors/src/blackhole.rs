@@ -1,4 +1,4 @@
-//! `'connector' = 'blackhole'`: takes every row and keeps none; for measuring what comes before it.
+//! `'connector' = 'blackhole'`: discards every row. Used to benchmark the upstream operators.
 
 use super::Sink;
 use crate::error::Result;

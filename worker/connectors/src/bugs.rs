@@ -1,10 +1,10 @@
-//! Negative controls: bugs that tests switch on, to see that their checkers catch them.
+//! Planted bugs that tests switch on, to verify that their checkers catch them.
 
 use ef_proto::ids::{JobId, SubtaskId};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// The position that each source's subtask has reached, by job.
+/// The position that each source subtask has reached, by job.
 pub type Positions = Arc<Mutex<BTreeMap<(JobId, SubtaskId), Vec<u8>>>>;
 
 /// Bugs that the project's own tests switch on, to see that their checkers catch them.
@@ -14,15 +14,15 @@ pub struct Bugs {
     pub commit_early: bool,
     /// A restarted source continues at the position that it had reached, not at its checkpoint.
     pub skip_replay: Option<Positions>,
-    /// A new version of a model scores as soon as it is loaded, not from a barrier on.
+    /// A new model version is used as soon as it is loaded, instead of from the next barrier.
     pub switch_at_once: bool,
     pub kafka: KafkaBugs,
 }
 
-/// Bugs of the exactly-once Kafka sink.
+/// Planted bugs of the exactly-once Kafka sink.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KafkaBugs {
-    /// The sink ignores the marker.
+    /// The sink ignores the commit marker.
     pub no_marker: bool,
     /// After a commit without an answer the sink sends the rows again, without reading the marker.
     pub blind_retry: bool,

@@ -1,5 +1,6 @@
-//! A connector describes itself: the planner asks it about a table's options, `efctl connectors` and the manual take its
-//! help, and workers open its sources, sinks and lookups. [`CONNECTORS`](crate::CONNECTORS) is the only list.
+//! The trait by which a connector describes itself: the planner asks it about a table's options, `efctl connectors` and
+//! the manual show its help, and workers open its sources, sinks and lookups. [`CONNECTORS`](crate::CONNECTORS) lists
+//! the connectors that implement it.
 
 use crate::error::{self, Error};
 use crate::lookup::Driver;
@@ -8,12 +9,12 @@ use ef_proto::connector::{Changelog, Described, Format, Guarantee, Opt, OptionEr
 use ef_proto::plan;
 use ef_proto::schema::Schema;
 
-/// What people read about a connector.
+/// The user-facing description of a connector: name, help and options.
 #[derive(Clone, Copy, Debug)]
 pub struct About {
     /// The value of `'connector'`.
     pub name: &'static str,
-    /// One sentence.
+    /// A one-sentence description.
     pub help: &'static str,
     pub uses: &'static [Use],
     pub options: &'static [&'static Opt],
@@ -21,7 +22,7 @@ pub struct About {
     pub metadata: &'static [&'static str],
 }
 
-/// What a query does with a table.
+/// How a query uses a table: as a source, a sink or a lookup table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {
     Read,
@@ -33,48 +34,48 @@ pub enum Use {
 #[derive(Clone, Copy, Debug)]
 pub struct Table<'a> {
     pub name: &'a str,
-    /// The columns that the connector delivers, or gets.
+    /// The columns that the connector reads or writes.
     pub columns: &'a Schema,
     /// Names of the columns of its PRIMARY KEY.
     pub primary_key: &'a [String],
-    /// The query that writes it updates rows: they carry `_op`.
+    /// The query that writes the table produces a changelog: rows carry `_op`.
     pub changelog: bool,
 }
 
-/// What the planner has to know of a table that is read.
+/// The properties of a source table that the planner needs.
 #[derive(Clone, Debug, Default)]
 pub struct Reads {
-    /// For people, as in `efctl explain`.
+    /// A description for users, as shown by `efctl explain`.
     pub text: String,
-    /// What stored positions belong to. A running job takes a new text only if this stays.
+    /// Identifies the data that stored positions refer to. A running job accepts a new revision only if this is unchanged.
     pub identity: String,
-    /// The source comes to an end by itself.
+    /// The source ends by itself.
     pub bounded: bool,
     pub format: Option<Format>,
 }
 
-/// What the planner has to know of a table that is written.
+/// The properties of a sink table that the planner needs.
 #[derive(Clone, Debug)]
 pub struct Writes {
     pub text: String,
-    /// What rows that wait in a checkpoint belong to; empty where none do.
+    /// Identifies the target of rows that wait in a checkpoint; empty if the sink stores no rows there.
     pub identity: String,
     pub changelog: Changelog,
     pub guarantee: Guarantee,
     pub format: Option<Format>,
 }
 
-/// What the planner has to know of a table that is looked up.
+/// The properties of a lookup table that the planner needs.
 #[derive(Clone, Debug, Default)]
 pub struct LooksUp {
     pub text: String,
-    /// Key columns that the options name. Empty: the PRIMARY KEY, or what the rows are joined by.
+    /// Key columns that the options name. Empty: the PRIMARY KEY, or else the join keys.
     pub keys: Vec<String>,
-    /// None: the server answers with the text of each column.
+    /// None: the server returns each column as a string.
     pub format: Option<Format>,
 }
 
-/// A subtask that is opened: its table with the options to be parsed again, which have been found good before.
+/// The arguments for opening a connector in a subtask: the table, and its already validated options, which are parsed again.
 pub struct Opening<'a> {
     pub table: Table<'a>,
     pub options: Options,
@@ -89,13 +90,14 @@ impl<'a> Opening<'a> {
     }
 }
 
-/// The planner calls the first four methods, a worker the others. A connector implements those of its [`About::uses`]; a build
-/// without its client library keeps the defaults of the others.
+/// A source, sink or lookup connector. The planner calls the first four methods, a worker the others. A connector
+/// implements the methods for its [`About::uses`]; in a build without its client library the `open_*` methods keep
+/// their defaults.
 pub trait Connector: Sync {
     fn about(&self) -> &'static About;
 
-    /// Takes the options of the table, and refuses bad ones. Options of other uses are taken and checked too: one table may be
-    /// read by one statement and written by another.
+    /// Consumes the options of a source table, and rejects invalid ones. Options for other uses are consumed and
+    /// checked too: one table may be read by one statement and written by another.
     fn reads(&self, table: &Table<'_>, options: &mut Options) -> Result<Reads, OptionError> {
         Err(self.refused(table, options))
     }
@@ -108,7 +110,7 @@ pub trait Connector: Sync {
         Err(self.refused(table, options))
     }
 
-    /// `restored`: the positions of all old subtasks; none at a fresh start.
+    /// Opens the source. `restored`: the positions of all old subtasks; empty at a fresh start.
     fn open_source(
         &self,
         opening: Opening<'_>,
@@ -119,7 +121,7 @@ pub trait Connector: Sync {
         Err(self.not_built(&opening))
     }
 
-    /// `schema` without `_op`.
+    /// Opens the sink. `schema` excludes `_op`.
     fn open_sink(
         &self,
         opening: Opening<'_>,
@@ -130,7 +132,7 @@ pub trait Connector: Sync {
         Err(self.not_built(&opening))
     }
 
-    /// Returns what the thread does that asks the server.
+    /// Opens the lookup, and returns the body of the thread that queries the server.
     fn open_lookup(
         &self,
         opening: Opening<'_>,
@@ -141,7 +143,7 @@ pub trait Connector: Sync {
         Err(self.not_built(&opening))
     }
 
-    /// The planner refuses such a table before it asks.
+    /// The error for an unsupported use. The planner rejects such a table before it calls the connector.
     fn refused(&self, table: &Table<'_>, options: &Options) -> OptionError {
         let what = format!("table `{}`: connector '{}' cannot be used in this way", table.name, self.about().name);
         options.error("connector", what)

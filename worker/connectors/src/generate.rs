@@ -1,8 +1,8 @@
-//! What generating sources share: which subtask makes which rows, at which rate, and its position.
+//! Shared code of the generating sources: which subtask generates which rows, at which rate, and its position.
 //!
 //! Rows are numbered from 0 and assigned to subtasks in blocks of [`BLOCK`], so that row i is the same at any
-//! parallelism. A position holds the assigned rows that a subtask has not made yet. At a restore each new subtask
-//! computes the same list of remaining rows from the positions of all old ones, and takes its share.
+//! parallelism. A position holds the assigned rows that a subtask has not generated yet. On restore, each new subtask
+//! computes the same list of remaining rows from the positions of all old subtasks, and takes its share.
 
 use super::{Place, Polled, Source, SourceBatch};
 use crate::error::{Context, Error, Result};
@@ -14,25 +14,24 @@ use std::ops::Range;
 
 /// Rows that are assigned to a subtask at a time.
 const BLOCK: u64 = 1024;
-/// A source with a rate makes the rows of this time at once: one batch costs as much as a hundred rows.
+/// A rate-limited source generates the rows for this interval at once, because the overhead of a batch equals a hundred rows.
 const SLICE_MILLIS: u64 = 10;
 
-/// The processing clock, ms since the epoch.
+/// The processing-time clock, in ms since the Unix epoch.
 pub type Clock = Box<dyn Fn() -> i64 + Send>;
 
-/// Makes rows by their numbers.
+/// Generates rows from their row numbers.
 pub(super) trait Rows: Send {
-    /// `now_ms`: the clock; `started_ms`: the clock when the job first started.
+    /// `now_ms`: the current time; `started_ms`: the time when the job first started.
     fn make(&mut self, rows: Range<u64>, started_ms: i64, now_ms: i64) -> Result<RecordBatch>;
 }
 
-/// The row numbers that one subtask has still to make: `left`, then every block from `origin` on that is assigned to
-/// it.
+/// The row numbers that one subtask has yet to generate: `left`, then every block from `origin` on that is assigned to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Share {
     index: u32,
     parallelism: u32,
-    /// The first block that is assigned in turn.
+    /// The first block that is assigned round-robin.
     origin: u64,
     /// The next row in the blocks from `origin` on.
     next: u64,
@@ -49,7 +48,7 @@ impl Share {
         Share { index, parallelism, origin, next: (origin + index as u64) * BLOCK, left, started_ms }
     }
 
-    /// At most `limit` consecutive row numbers below `total`. None: all rows are made.
+    /// Takes at most `limit` consecutive row numbers below `total`. None: all rows were generated.
     fn take(&mut self, limit: u64, total: u64) -> Option<Range<u64>> {
         while let Some(range) = self.left.first_mut() {
             let end = range.end.min(total);
@@ -66,7 +65,7 @@ impl Share {
         if start >= total {
             return None;
         }
-        // A single subtask also gets the next block.
+        // With parallelism 1 the next block belongs to this subtask too, so a range may span blocks.
         let block_end = if self.parallelism == 1 { u64::MAX } else { (start / BLOCK + 1) * BLOCK };
         let end = block_end.min(total).min(start.saturating_add(limit));
         self.next = if end == block_end { end + (self.parallelism as u64 - 1) * BLOCK } else { end };
@@ -77,7 +76,7 @@ impl Share {
     fn restored(place: &Place, blobs: &[Vec<u8>]) -> Result<Share> {
         let decode = |blob: &Vec<u8>| -> Result<Share> {
             serde_json::from_slice(blob)
-                .corrupt(|| format!("the position of source `{}` does not read back", place.table))
+                .corrupt(|| format!("the position of source `{}` cannot be decoded", place.table))
         };
         let mut old: Vec<Share> = blobs.iter().filter(|blob| !blob.is_empty()).map(decode).collect::<Result<_>>()?;
         old.sort_by_key(|share| share.index);
@@ -92,7 +91,7 @@ impl Share {
         if old.len() == place.parallelism as usize {
             return Ok(Share { started_ms, ..old.swap_remove(place.index as usize) });
         }
-        // Remaining rows below the first untouched block are listed; from that block on, blocks are assigned anew.
+        // Remaining rows before the first untouched block are listed explicitly; from that block on, blocks are reassigned.
         let origin = old.iter().map(|share| share.next.div_ceil(BLOCK)).max().expect("not empty");
         let mut left: Vec<Range<u64>> = Vec::new();
         for share in &old {
@@ -110,13 +109,13 @@ impl Share {
     }
 }
 
-/// A source over [`Rows`]: one lane.
+/// A source with one partition that emits the output of a [`Rows`].
 pub(super) struct Generator<R> {
     rows: R,
     share: Share,
-    /// None: unbounded.
+    /// Total number of rows. None: unbounded.
     total: Option<u64>,
-    /// Rows per millisecond that this subtask makes.
+    /// Rows per millisecond that this subtask generates.
     pace: Option<f64>,
     paced_from: Option<i64>,
     paced: u64,
@@ -186,7 +185,7 @@ impl<R: Rows> Source for Generator<R> {
     }
 
     fn position(&self) -> Result<Vec<u8>> {
-        serde_json::to_vec(&self.share).internal(|| "a source position does not encode".to_owned())
+        serde_json::to_vec(&self.share).internal(|| "a source position cannot be encoded".to_owned())
     }
 
     fn bounded(&self) -> bool {
@@ -194,19 +193,19 @@ impl<R: Rows> Source for Generator<R> {
     }
 }
 
-/// Random bits that depend on the column and the row alone.
+/// Random bits that depend only on the column and the row.
 #[inline(always)]
 pub(super) fn random(column: u64, row: u64) -> u64 {
     hash_u64(column.wrapping_add(row.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
 }
 
-/// Uniform in 0..n from 64 random bits.
+/// Maps 64 random bits uniformly to `0..n`.
 #[inline(always)]
 pub(super) fn below(bits: u64, n: u64) -> u64 {
     ((bits as u128 * n as u128) >> 64) as u64
 }
 
-/// Uniform in [0, 1).
+/// Maps 64 random bits uniformly to `[0, 1)`.
 #[inline(always)]
 pub(super) fn unit(bits: u64) -> f64 {
     (bits >> 11) as f64 * (1.0 / (1u64 << 53) as f64)
@@ -240,7 +239,7 @@ pub(super) mod tests {
         }
     }
 
-    /// Every row number exactly once, through restores at random points and parallelisms.
+    /// Every row number is generated exactly once, across restores at random points and parallelisms.
     #[test]
     fn every_row_is_made_once_at_any_parallelism_and_restore_point() {
         for seed in 0..200 {

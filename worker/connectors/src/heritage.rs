@@ -16,9 +16,9 @@ use std::path::{Path, PathBuf};
 pub enum Adopted {
     /// The log is already in this job's directory.
     Own,
-    /// The log was moved here from this job and operator.
+    /// The log was moved here from the given job and operator.
     Moved { job: String, operator: String },
-    /// This job still runs and uses the log.
+    /// The given job still runs and uses the log.
     InUse(String),
     /// The log is not on this disk.
     Missing,
@@ -53,12 +53,12 @@ pub fn adopt(own: &Path, id: u64) -> Result<Adopted> {
         sync_directory(changed).unavailable(failed)?;
     }
     drop(lock);
-    tracing::info!("the log `{}` is that of job {job}", own.display());
+    tracing::info!("the log `{}` was taken over from job {job}", own.display());
     Ok(Adopted::Moved { job, operator })
 }
 
 fn find(own: &Path, id: u64) -> Result<Option<Found>> {
-    // `<root>/<job>/<operator>/<name>`
+    // Logs are in `<root>/<job>/<operator>/<name>`.
     let (Some(root), Some(name)) = (own.ancestors().nth(3), own.file_name()) else { return Ok(None) };
     for job in directories(root)? {
         for operator in directories(&job)? {
@@ -72,7 +72,7 @@ fn find(own: &Path, id: u64) -> Result<Option<Found>> {
     Ok(None)
 }
 
-/// The directories in a directory; none if it does not exist.
+/// The subdirectories of a directory; none if it does not exist.
 fn directories(directory: &Path) -> Result<Vec<PathBuf>> {
     let shown = || format!("directory `{}`", directory.display());
     let entries = match std::fs::read_dir(directory) {
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
     use crate::journal::{Directory, Journal, Written, seal};
 
-    /// A log with one record.
+    /// Writes a log with one record.
     fn write(directory: &Path, id: u64) -> Journal<Directory> {
         let (mut log, _) = Journal::open(Directory::open(directory).unwrap(), id, 4_u64 << 20).unwrap();
         assert!(matches!(log.write(&seal(0, 1, b"record")), Written::Ok));

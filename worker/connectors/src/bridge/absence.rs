@@ -1,7 +1,7 @@
-//! For how long the others have waited for each site that is not connected. No I/O and no clock.
+//! Tracks how long the other sites have waited for each offline site. No I/O and no clock.
 //!
-//! That time counts only while some site is connected, of this input or of another. When the network of the place above fails,
-//! all sites are away, and none of them is given up.
+//! That time counts only while some site is connected, for this input or another. So when the parent site's network
+//! fails and all sites are offline, none of them times out.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -9,11 +9,10 @@ use std::collections::BTreeMap;
 /// Interval between two checks.
 const LOOK_MS: i64 = 100;
 
-/// Largest time that counts between two checks: no site is given up because the clock was set or the machine was
-/// suspended.
+/// Maximum time that counts between two checks, so that no site times out because the clock was set or the machine was suspended.
 const STEP_MS_MAX: i64 = 10_000;
 
-/// A site that is not connected.
+/// Since when a site is offline, and how long the other sites have waited for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Away {
     /// When the site disconnected, for messages.
@@ -24,14 +23,14 @@ pub struct Away {
 
 #[derive(Debug)]
 pub struct Absences {
-    /// None: no limit.
+    /// Maximum time to wait for an offline site. None: no limit.
     max_hold_ms: Option<u64>,
     looked_ms: i64,
     away: BTreeMap<String, Away>,
 }
 
 impl Absences {
-    /// `away`: the waiting times in the checkpoint, which are continued.
+    /// `away`: the waiting times restored from the checkpoint, which continue to grow.
     pub fn new(max_hold_ms: Option<u64>, away: BTreeMap<String, Away>, now_ms: i64) -> Absences {
         Absences { max_hold_ms, looked_ms: now_ms, away }
     }
@@ -40,8 +39,8 @@ impl Absences {
         !(0..LOOK_MS).contains(&(now_ms - self.looked_ms))
     }
 
-    /// `sites`: those of this input that can hold back event time, and whether each is connected. `others_connected`:
-    /// a site of any input is.
+    /// `sites`: the sites of this input that can hold back event time, and whether each is connected.
+    /// `others_connected`: a site of any input is connected.
     pub fn step<'a>(
         &mut self,
         now_ms: i64,
@@ -69,7 +68,7 @@ impl Absences {
         self.max_hold_ms.is_some_and(|limit| ms <= limit as i64)
     }
 
-    /// Whether the other sites have waited for this one as long as they may.
+    /// Whether the other sites have waited the maximum time for this site.
     pub fn is_over(&self, site: &str) -> bool {
         let limit = self.max_hold_ms.unwrap_or(u64::MAX);
         self.away.get(site).is_some_and(|away| away.waited_ms >= limit)
@@ -88,7 +87,7 @@ mod tests {
         (0..count).map(|site| format!("site {site}")).collect()
     }
 
-    /// Looks every second for so long.
+    /// Runs a check every second for `ms` milliseconds.
     fn pass(absences: &mut Absences, from_ms: i64, ms: i64, sites: &[(&str, bool)]) {
         pass_with(absences, from_ms, ms, sites, false);
     }
@@ -102,11 +101,11 @@ mod tests {
     }
 
     #[test]
-    fn outage_of_the_place_above_gives_up_no_site() {
+    fn outage_of_the_parent_times_out_no_site() {
         let mut absences = Absences::new(Some(HOUR as u64), BTreeMap::new(), 0);
         pass(&mut absences, 0, 24 * HOUR, &[("a", false), ("b", false)]);
         assert!(!absences.is_over("a") && !absences.is_over("b"));
-        // From here on the others wait for one of them.
+        // From here on, the connected sites wait for an offline one.
         pass(&mut absences, 24 * HOUR, HOUR - 1000, &[("a", false), ("b", true)]);
         assert!(!absences.is_over("a"));
         pass(&mut absences, 25 * HOUR - 1000, 1000, &[("a", false), ("b", true)]);
@@ -115,10 +114,10 @@ mod tests {
     }
 
     #[test]
-    fn lone_site_is_given_up_while_sites_of_other_tables_are_connected() {
+    fn lone_site_times_out_while_sites_of_other_tables_are_connected() {
         let mut absences = Absences::new(Some(HOUR as u64), BTreeMap::new(), 0);
         pass_with(&mut absences, 0, HOUR / 2, &[("a", false)], true);
-        // The network of the place above fails.
+        // The parent site's network fails.
         pass_with(&mut absences, HOUR / 2, 24 * HOUR, &[("a", false)], false);
         assert!(!absences.is_over("a"));
         pass_with(&mut absences, 25 * HOUR, HOUR / 2, &[("a", false)], true);
@@ -126,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_that_jumps_gives_up_no_site() {
+    fn clock_jump_times_out_no_site() {
         let mut absences = Absences::new(Some(HOUR as u64), BTreeMap::new(), 0);
         for now_ms in [1000, 30 * HOUR, 2000, 60 * HOUR] {
             assert!(absences.is_due(now_ms));
@@ -135,16 +134,17 @@ mod tests {
         assert!(absences.of("a").is_some_and(|away| away.waited_ms <= 3 * STEP_MS_MAX as u64));
     }
 
-    /// Sites come and go, the network fails for all, and the job goes back to its last checkpoint now and then.
+    /// Sites connect and disconnect, the whole network fails, and the job sometimes restores its last checkpoint.
     #[test]
-    fn site_is_given_up_when_the_others_have_waited_for_it_as_long_as_they_may() {
+    fn site_times_out_after_max_hold() {
         let (sites, limit_ms) = (names(4), 60_000);
         let mut given_up = 0;
         for seed in 0..200 {
             let mut rng = SmallRng::seed_from_u64(seed);
             let mut absences = Absences::new(Some(limit_ms), BTreeMap::new(), 0);
             let mut connected = [true; 4];
-            // What each site has cost the others since it left, and how much of that checkpoints may have missed.
+            // How long each site has delayed the others since it disconnected, and how much of that time checkpoints
+            // may have missed.
             let (mut waited, mut missed, mut kept) = ([0; 4], [0; 4], ([0; 4], BTreeMap::new()));
             let mut now_ms = 0;
             for _ in 0..2000 {

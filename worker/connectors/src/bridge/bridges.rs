@@ -16,13 +16,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Timeout from the start of a call to its Hello.
+/// Timeout from the start of a gRPC call to its Hello message.
 const HELLO: Duration = Duration::from_secs(20);
 
-/// The bridges of the process. Clones share them.
+/// The bridge sources and sinks of this process. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Bridges {
-    /// None: a sink without an address is refused.
+    /// The route to the parent site. None: a sink without an address is rejected.
     up: Option<Above>,
     sources: Sources,
     sending: Arc<Sending>,
@@ -41,7 +41,7 @@ impl Default for Sending {
     }
 }
 
-/// A sink's part in the limit. Dropping it removes the sink's own limit.
+/// A sink's handle on the process-wide rate limit. Dropping it removes the sink's own limit.
 #[derive(Debug)]
 pub struct Share {
     sending: Arc<Sending>,
@@ -58,7 +58,7 @@ impl Share {
         }
     }
 
-    /// The sink has nothing to send.
+    /// Marks the sink as having nothing to send.
     pub fn rest(&self) {
         lock(&self.sending.bucket).rest(self.id);
     }
@@ -70,7 +70,7 @@ impl Drop for Share {
     }
 }
 
-/// The destination of a sink's rows.
+/// The endpoint to which a bridge sink sends its rows.
 #[derive(Clone, Debug)]
 pub struct Above {
     by: By,
@@ -83,12 +83,12 @@ pub struct Above {
 #[derive(Clone, Debug)]
 enum By {
     Way(Way),
-    /// With the current certificate at the time of the connection.
+    /// Connects with the certificate that is current at connection time.
     Member(Current),
 }
 
 impl Above {
-    /// A listening source at this address.
+    /// The endpoint of a bridge source that listens on this address.
     pub fn at(address: &str) -> Above {
         Above { by: By::Way(Way::Plain), urls: vec![format!("http://{address}")], keepalive: KEEPALIVE_BELOW }
     }
@@ -132,15 +132,15 @@ impl Bridges {
         BridgeServer::new(self.sources.clone()).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX)
     }
 
-    /// `deleted`: sites that will not return, so that no source waits for them. `connected`: some site is connected,
-    /// so that others may be given up.
+    /// `deleted`: sites that will not return, so no source waits for them. `connected`: some site is connected, so
+    /// offline sites may time out.
     pub fn hear_of_sites(&self, deleted: Vec<String>, connected: bool) {
         let mut sources = lock(&self.sources.0);
         (sources.deleted, sources.connected) = (Arc::new(deleted.into_iter().collect()), connected);
         sources.hubs.values().for_each(|hub| sources.tell(hub));
     }
 
-    /// Directs the calls of this stream to this hub, instead of one that was registered before.
+    /// Routes the calls of this stream to this hub, replacing any hub that was registered before.
     pub(super) fn register(&self, stream: &str, hub: Shared) -> Registration {
         let mut sources = lock(&self.sources.0);
         sources.tell(&hub);
@@ -153,13 +153,13 @@ impl Bridges {
     }
 }
 
-/// The sources without a port of their own.
+/// The bridge sources that have no port of their own and share one gRPC service.
 #[derive(Clone, Debug, Default)]
 pub struct Sources(Arc<Mutex<Registered>>);
 
 #[derive(Debug, Default)]
 struct Registered {
-    /// By stream.
+    /// The hub of each source, by stream name.
     hubs: BTreeMap<String, Arc<Mutex<Hub>>>,
     deleted: Arc<BTreeSet<String>>,
     /// Some site is connected.
@@ -206,6 +206,6 @@ impl Drop for Registration {
             sources.hubs.remove(&self.stream);
         }
         drop(sources);
-        lock(&self.hub).end("the job above has left");
+        lock(&self.hub).end("the job at the parent site has stopped");
     }
 }

@@ -1,17 +1,17 @@
-//! Decides which bridge of this process sends next, and when, if the process has a limit in bytes per second. Pure.
+//! Decides which bridge of this process sends next, and when, if the process has a limit in bytes per second. No I/O.
 //!
-//! A chunk is sent whole, and the next one after the time that it takes at this rate. Among waiting bridges the one
-//! that has sent the fewest bytes is next; a bridge does not save up time without rows. So a small job waits for one
-//! chunk of the others, not for their backlog. An urgent bridge waits only for other urgent ones. While others wait,
-//! urgent ones get three quarters of the rate.
+//! A chunk is sent whole, and the next chunk follows after the time that the first takes at this rate. Among waiting
+//! bridges, the one that has sent the fewest bytes is next; an idle bridge earns no credit. So a small job waits for
+//! one chunk of the other jobs, not for their backlog. An urgent bridge waits only for other urgent bridges. While
+//! non-urgent bridges wait, urgent ones get three quarters of the rate.
 
 use std::collections::BTreeMap;
 
-/// Delay of a timer that is compensated.
+/// Maximum timer delay that the rate limit compensates for.
 const SLACK_US: u64 = 100_000;
-/// Longest time until a bridge asks again, because the limit may have changed.
+/// Maximum time until a bridge polls again, because the limit may have changed.
 const WAIT_US: u64 = 1_000_000;
-/// Time until a bridge asks again when another one is next.
+/// Time until a bridge polls again when another bridge is next.
 const TURN_US: u64 = 5_000;
 
 #[derive(Debug, Default)]
@@ -32,9 +32,9 @@ struct Bridge {
 
 #[derive(Debug, Default)]
 struct Class {
-    /// When everything that was sent before has had its time.
+    /// The earliest time at which the rate allows the next chunk.
     free_us: u64,
-    /// Bytes that the last sending bridge had sent before.
+    /// Total bytes that the most recent sender had sent before its latest chunk.
     sent_bytes: u64,
 }
 
@@ -50,13 +50,12 @@ impl Bucket {
         self.bridges.remove(&bridge);
     }
 
-    /// The bridge has nothing to send.
+    /// Marks the bridge as having nothing to send.
     pub fn rest(&mut self, bridge: u64) {
         self.bridges.entry(bridge).and_modify(|bridge| bridge.waits = false);
     }
 
-    /// Asks to send a chunk of this size. None: it is sent now. Some: the bridge asks again after this many
-    /// microseconds.
+    /// Requests permission to send a chunk of this size. None: send it now. Some: poll again after this many microseconds.
     pub fn take(&mut self, id: u64, bytes: u64, now_us: u64) -> Option<u64> {
         let limit = self.bridges.values().filter_map(|bridge| bridge.limit).min()?;
         let usual_wait = self.bridges.values().any(|bridge| bridge.waits && !bridge.urgent);
@@ -98,15 +97,15 @@ mod tests {
     const LIMIT: u64 = 1 << 20;
     const SECONDS: u64 = 120;
 
-    /// Negative controls: what the simulation must find.
+    /// Planted bugs that the simulation must detect.
     #[derive(Clone, Copy, Debug, PartialEq)]
     enum Bug {
         None,
-        /// Urgent rows wait like others.
+        /// Urgent rows get no priority.
         ForgetsPriority,
-        /// Bridges have their turn one after the other, whatever they send.
+        /// Bridges take turns round-robin, regardless of how many bytes they send.
         ForgetsBytes,
-        /// A chunk costs nothing.
+        /// Chunks do not count against the limit.
         ForgetsLimit,
     }
 
@@ -120,7 +119,8 @@ mod tests {
         longest_us: u64,
     }
 
-    /// Three bridges with a backlog without end, a small one and an urgent one. `flood`: the urgent one has a backlog as well.
+    /// Simulates three bridges with an endless backlog, a small bridge and an urgent one. `flood`: the urgent bridge
+    /// has a backlog as well.
     fn run(seed: u64, flood: bool, bug: Bug) -> Result<(), String> {
         let (mut rng, mut bucket) = (SmallRng::seed_from_u64(seed), Bucket::default());
         let mut senders = Vec::new();
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_limit_nobody_waits() {
+    fn no_bridge_waits_without_a_limit() {
         let mut bucket = Bucket::default();
         let free = bucket.join(None, false);
         let limited = bucket.join(Some(1000), false);

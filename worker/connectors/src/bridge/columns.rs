@@ -1,5 +1,5 @@
 //! A compact encoding of rows, for links that are slow or paid by the byte. Numbers are compressed column by column
-//! ([`pco`]): times by their differences, measured values by their digits. Repeated texts are sent once. Other columns
+//! ([`pco`]): timestamps as deltas, measured values by their digits. Repeated strings are sent once. Other columns
 //! become an Arrow IPC message with zstd.
 //!
 //! The input of the decoder is not trusted: numbers of rows and bytes are checked against a limit before memory is
@@ -84,7 +84,7 @@ pub fn read(schema: &SchemaRef, bytes: &[u8]) -> Result<RecordBatch> {
     RecordBatch::try_new_with_options(schema.clone(), columns, &options).corrupt(|| "its rows".into())
 }
 
-/// The type that columns of this type are encoded as: it has the same bytes.
+/// The physical type that columns of this type are encoded as. It has the same byte layout.
 fn kind(ty: &DataType) -> DataType {
     match ty {
         DataType::Date32 | DataType::Time32(_) => DataType::Int32,
@@ -94,7 +94,7 @@ fn kind(ty: &DataType) -> DataType {
     }
 }
 
-/// The same bytes as another type.
+/// Reinterprets the column's bytes as another type.
 fn cast(column: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     let data = column.to_data().into_builder().data_type(to.clone()).build();
     Ok(make_array(data.corrupt(|| format!("values of type {to}"))?))
@@ -178,7 +178,7 @@ fn read_integers<T: ArrowPrimitiveType<Native: TryFrom<i64>>>(count: usize, inpu
 
 fn write_numbers<T: Number>(values: &[T], into: &mut Vec<u8>) -> Result<()> {
     if values.is_empty() {
-        // All texts are different.
+        // Happens for the dictionary indices when all strings are distinct.
         return Ok(());
     }
     let pages = PagingSpec::Exact(vec![values.len()]);
@@ -193,7 +193,7 @@ fn write_numbers<T: Number>(values: &[T], into: &mut Vec<u8>) -> Result<()> {
     Ok(())
 }
 
-/// Writes each distinct text once, and its index for each row; or all texts, if few are repeated.
+/// Writes each distinct string once, and its index for each row; or all strings, if few are repeated.
 fn write_texts(texts: &BinaryArray, into: &mut Vec<u8>) -> Result<()> {
     let mut known: HashMap<&[u8], i64, foldhash::fast::FixedState> = HashMap::default();
     let (mut different, mut which) = (Vec::new(), Vec::with_capacity(texts.len()));
@@ -225,7 +225,7 @@ fn read_texts(count: usize, input: &mut Input<'_>) -> Result<ArrayRef> {
     }
     let bytes = input.buffer(offsets.last().copied().unwrap_or_default() as usize)?;
     let offsets = arrow_buffer::OffsetBuffer::new(offsets.into());
-    let texts: ArrayRef = Arc::new(BinaryArray::try_new(offsets, bytes, None).corrupt(|| "its texts".into())?);
+    let texts: ArrayRef = Arc::new(BinaryArray::try_new(offsets, bytes, None).corrupt(|| "its strings".into())?);
     if different == 0 {
         return Ok(texts);
     }
@@ -234,7 +234,7 @@ fn read_texts(count: usize, input: &mut Input<'_>) -> Result<ArrayRef> {
     let lengths = texts.as_binary::<i32>().offsets().inner();
     let length = |at: &u32| Some((lengths.get(*at as usize + 1)? - lengths[*at as usize]) as u64);
     input.reserve(which.iter().map(length).sum::<Option<u64>>().ok_or_else(damaged)?)?;
-    take(&texts, &UInt32Array::from(which), None).corrupt(|| "its texts".into())
+    take(&texts, &UInt32Array::from(which), None).corrupt(|| "its strings".into())
 }
 
 /// Writes nested types.
@@ -264,7 +264,7 @@ fn write_part(part: &[u8], into: &mut Vec<u8>) {
     into.extend_from_slice(part);
 }
 
-/// Compresses the bytes if that makes them fewer.
+/// Writes the bytes, compressed if that makes them smaller.
 fn write_bytes(bytes: &[u8], into: &mut Vec<u8>) -> Result<()> {
     let packed = zstd::bulk::compress(bytes, ZSTD_LEVEL).internal(|| "bytes for a log".into())?;
     let is_packed = packed.len() < bytes.len();
@@ -303,7 +303,7 @@ impl<'a> Input<'a> {
         self.bytes.split_off(..length).ok_or_else(damaged)
     }
 
-    /// Reads what [`write_bytes`] has written of `length` bytes.
+    /// Reads a buffer of `length` bytes that [`write_bytes`] has written.
     fn buffer(&mut self, length: usize) -> Result<Buffer> {
         self.reserve(length as u64)?;
         let (is_packed, part) = (self.byte()? != 0, self.part()?);
@@ -347,7 +347,7 @@ mod tests {
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 
-    /// Every type, with NULLs in one half of the columns.
+    /// A batch with every type, and with NULLs in half of the columns.
     fn batch(rng: &mut SmallRng, rows: usize) -> RecordBatch {
         let mut columns: Vec<(String, ArrayRef)> = Vec::new();
         for nulls in [0.0, 0.3] {
@@ -430,14 +430,14 @@ mod tests {
                 let at = rng.random_range(0..bytes.len());
                 bytes[at] = rng.random();
             }
-            // Other values, or an error.
+            // Damaged input may give wrong values or an error.
             if let Ok(read) = read(&schema, &bytes) {
                 assert!(read.num_rows() <= ROWS_MAX);
             }
         }
     }
 
-    /// Readings with three digits behind the point take a fourteenth of their JSON.
+    /// Sensor readings with three decimal places take a fourteenth of their size as JSON.
     #[test]
     fn measured_values_take_few_bytes() {
         let mut rng = SmallRng::seed_from_u64(3);

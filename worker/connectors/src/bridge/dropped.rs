@@ -1,6 +1,6 @@
-//! What a full log has deleted to make room (`'offline.on-full' = 'drop-oldest'`). It is stored beside the log, so
-//! that both ends count the same rows: the numbers of records that were not rows, such as a lone watermark, are
-//! remembered.
+//! Counts the rows that a full log has deleted to free space (`'offline.on-full' = 'drop-oldest'`). The count is stored
+//! beside the log. So that both ends count the same rows, it includes the numbers of the records that were not rows,
+//! such as a lone watermark.
 
 use super::identity::{read_stored, write_durably};
 use super::rows;
@@ -27,7 +27,7 @@ pub struct Dropped {
 }
 
 impl Dropped {
-    /// `end`: the log is rewritten from this record on.
+    /// Reads the stored count. `end`: the record from which the log is rewritten.
     pub fn read(directory: &Path, end: u64) -> Result<Dropped> {
         let mut dropped: Dropped = read_stored(directory, FILE)?.unwrap_or_default();
         dropped.silent.retain(|(_, to)| *to <= end);
@@ -40,8 +40,8 @@ impl Dropped {
         write_durably(directory, FILE, self)
     }
 
-    /// Counts the records from `next` to `end`, which are about to be deleted. The parent site has those below
-    /// `released`.
+    /// Counts the records from `next` to `end`, which are about to be deleted. The parent site already has the records
+    /// before `released`.
     pub fn add(&mut self, log: &mut Reader, next: u64, end: u64, released: u64) {
         self.silent.retain(|(_, to)| *to > released);
         let mut next = next.max(std::mem::replace(&mut self.upto, end));

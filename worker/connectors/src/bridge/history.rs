@@ -7,10 +7,10 @@
 use ef_proto::wire::generated::bridge::Start;
 use serde::{Deserialize, Serialize};
 
-/// How far a log was read.
+/// The read position in a log, with the log's history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Read {
-    /// The log's history, including starts that the site has forgotten.
+    /// The log's history, including starts that the site no longer stores.
     pub starts: Vec<Start>,
     /// The next record.
     pub next: u64,
@@ -25,12 +25,11 @@ impl Read {
     }
 }
 
-/// The end of the records that the log with history `own` shares with what was read, below `next`, of the log with
-/// history `known`.
+/// The end of the records that the log with history `own` shares with the records before `next` of the log with history `known`.
 pub fn agreed(own: &[Start], known: &[Start], next: u64) -> u64 {
     let place = |start: &Start| known.iter().position(|other| other == start);
     let common = own.iter().enumerate().rev().find_map(|(at, start)| Some((at + 1, place(start)? + 1)));
-    // If the histories have no start in common, the logs agree below the beginning of this one.
+    // If the histories have no start in common, the logs agree only before the first start of `own`.
     let (own, known) = common.map_or((own, &known[..0]), |(at, place)| (&own[at..], &known[place..]));
     own.iter().chain(known).map(|start| start.from).fold(next, u64::min)
 }
@@ -39,7 +38,7 @@ pub fn agreed(own: &[Start], known: &[Start], next: u64) -> u64 {
 const FAMILY: u64 = !0 << 32;
 
 /// Adds a start of the job, which rewrites the log from record `from` on. If several starts in a row begin at the same
-/// record, the last one is enough for [`agreed`], and replaces the one before: a job that fails repeatedly keeps a
+/// record, the last one is enough for [`agreed`] and replaces its predecessor: a job that fails repeatedly keeps a
 /// short history.
 pub fn begin(starts: &mut Vec<Start>, chance: u64, from: u64) {
     let id = match starts.pop_if(|last| last.from == from) {
@@ -53,12 +52,12 @@ fn is_same(a: &Start, b: &Start) -> bool {
     a.from == b.from && (a.id ^ b.id) & FAMILY == 0
 }
 
-/// Number of starts that the parent site remembers for each site. An old copy of the site's disk can be recognised if
-/// it is no more starts behind.
+/// Number of starts that the parent site stores for each site. An old copy of the site's disk is recognised if it is at
+/// most this many starts behind.
 const REMEMBERED: usize = 100;
 
-/// Adds the history `own` to the `known` one. A site forgets acknowledged starts, but an old copy of its disk still
-/// has them, and is recognised by them.
+/// Adds the history `own` to the `known` history. A site deletes acknowledged starts, but an old copy of its disk still
+/// has them, and they identify that copy.
 pub fn remember(known: &mut Vec<Start>, own: Vec<Start>) {
     let before = own.first().and_then(|first| known.iter().position(|start| is_same(start, first)));
     known.truncate(before.unwrap_or_default());
@@ -80,25 +79,25 @@ pub fn follows(own: &[Start], known: &[Start]) -> bool {
 mod tests {
     use super::*;
 
-    /// Each number is a family of its own.
+    /// Builds a history in which each id is a separate family.
     fn history(starts: &[(u64, u64)]) -> Vec<Start> {
         starts.iter().map(|(id, from)| Start { id: *id << 32, from: *from }).collect()
     }
 
     #[test]
-    fn histories_agree_up_to_where_either_was_written_anew() {
+    fn histories_agree_up_to_where_either_was_rewritten() {
         let known = history(&[(1, 0), (2, 50), (3, 80)]);
         for (own, next, expected) in [
             (&[(1, 0), (2, 50), (3, 80)][..], 100, 100),
-            // Restarted where it was; gone back.
+            // A restart at the same record, and a restart at an earlier record.
             (&[(1, 0), (2, 50), (3, 80), (4, 100)], 100, 100),
             (&[(1, 0), (2, 50), (3, 80), (4, 70)], 100, 70),
             // An old image that has never seen start 3, and has grown since.
             (&[(1, 0), (2, 50), (5, 60), (6, 90)], 100, 60),
             (&[(1, 0), (2, 50), (5, 95)], 100, 80),
-            // Without what is acknowledged.
+            // A history without its acknowledged starts.
             (&[(3, 80), (4, 90)], 85, 85),
-            // A new log, and one that goes on with the numbers of a lost one.
+            // A new log, and a log that continues the record numbers of a lost log.
             (&[(7, 0)], 100, 0),
             (&[(7, 120)], 100, 100),
         ] {
@@ -109,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn starts_that_a_site_has_forgotten_are_remembered_above() {
+    fn parent_remembers_starts_that_a_site_has_deleted() {
         let mut known = history(&[(1, 0), (2, 50)]);
         remember(&mut known, history(&[(2, 50), (3, 80)]));
         assert_eq!(known, history(&[(1, 0), (2, 50), (3, 80)]));
@@ -122,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn starts_at_one_record_are_one_entry_and_what_was_read_of_each_is_told_apart() {
+    fn starts_at_one_record_share_an_entry_but_stay_distinguishable() {
         let mut own = history(&[(1, 0), (2, 50)]);
         let known = own.clone();
         (0..100).for_each(|chance| begin(&mut own, chance, 50));

@@ -1,5 +1,5 @@
-//! What a site stores about its stream beside the log: the stream and the site that the rows belong to, their
-//! generation, and the log's history.
+//! The identity that a site stores beside its log: the stream and site that the rows belong to, their generation, and
+//! the log's history.
 
 use crate::error::{Context, Error, Result};
 use ef_proto::connector::BridgeSink as Options;
@@ -36,15 +36,16 @@ impl Identity {
         write_durably(directory, FILE, self)
     }
 
-    /// The log of one stream cannot be continued for another.
+    /// Fails if the options name another stream or site: a log cannot be continued for a different stream.
     pub fn check(&self, options: &Options) -> Result<()> {
         let (was, is) = ((&self.stream, &self.site), (&options.stream, &options.site));
         if was == is {
             return Ok(());
         }
         Err(Error::invalid(format!(
-            "the log on this machine is of stream '{}' and site '{}', and has rows that may not have arrived; leave the options \
-             as they were, or start the job anew in another state directory",
+            "the log on this machine is of stream '{}' and site '{}', and has rows that may not have \
+             arrived; leave the options as they were, or start the job from scratch in another state \
+             directory",
             was.0, was.1
         )))
     }

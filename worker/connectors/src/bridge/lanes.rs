@@ -1,13 +1,14 @@
-//! Decides for which sites event time waits, and what the task is told of it. No I/O and no clock.
+//! Decides which sites event time waits for, and which watermark events the task receives. No I/O and no clock.
 //!
-//! Each site has a lane. It holds back the other lanes, except if the site reports that its input is idle, was
-//! disconnected for longer than `'offline.max-hold'`, or is far behind, after that or after joining a running job. If
-//! the table declares a WATERMARK, the task computes the watermarks itself, and is only told which lanes are open.
+//! Each site is one partition. It holds back the watermark unless the site reports that its input is idle, was
+//! disconnected for longer than `'offline.max-hold'`, or lags far behind after such a timeout or after joining a
+//! running job. If the table declares a WATERMARK, the task computes the watermarks itself and only learns which
+//! partitions are open.
 //!
 //! A job may read several such inputs, each with its own sites, and they wait for each other. An input without an open
-//! lane is idle, and the other inputs do not wait for it. If the only sites of an input have returned with old rows,
-//! the input stands apart until these are read: its watermark follows its sites, and the job's other inputs do not
-//! wait for it.
+//! partition is idle, and the other inputs do not wait for it. If the only sites of an input have returned with old
+//! rows, the input is detached (`apart`) until these are read: its watermark follows its sites, and the job's other
+//! inputs do not wait for it.
 
 use super::absence::{Absences, Away};
 use super::rows::Time;
@@ -18,17 +19,16 @@ use ef_proto::rpc::{Absence, WaitsFor};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// A site that is no further behind than this has caught up. A site that joins has the same time to report its event
-/// time.
+/// A site that lags by at most this much has caught up. A site that joins has the same time to report its event time.
 const NEAR_MS: i64 = 60_000;
 
-/// The user is told of a site that has held back the others for this long.
+/// A site that has held back the others for this long is reported to the user.
 const LONG_MS: i64 = 600_000;
 
 /// Largest number of sites in a report.
 const TOLD_MAX: usize = 100;
 
-/// The state of a lane in a checkpoint.
+/// The checkpointed event-time state of one site.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kept {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -48,7 +48,7 @@ pub struct Kept {
     /// `behind`, which is set as well.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     joins: bool,
-    /// The site counts in an input that stands apart.
+    /// The site holds back the watermark of a detached input, which the job's other inputs do not wait for.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     apart: bool,
 }
@@ -65,7 +65,7 @@ pub struct Link {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Lane {
-    /// None: the lane is closed.
+    /// The partition number. None: the partition is closed.
     number: Option<usize>,
     kept: Kept,
     /// Everything that the site has sent was read. A site whose last report was idle counts as idle only then: if it
@@ -73,11 +73,11 @@ struct Lane {
     is_read: bool,
     /// When the site joined a running job. None: it has reported its event time since.
     joined_ms: Option<i64>,
-    /// When the site was found to be far behind after joining, and the event time of the others.
+    /// When the site was found to lag far behind after joining, and the event time of the other sites at that moment.
     late: Option<(i64, i64)>,
-    /// How far the site was behind at an earlier time.
+    /// An earlier measurement of the site's lag: when it was taken, and the lag.
     lag: Option<(i64, i64)>,
-    /// The state that the task was told: the watermark, and whether the lane is idle.
+    /// The state last reported to the task: the watermark, and whether the partition is idle.
     told: (Option<i64>, bool),
     /// Rows that were read since the site's last report of event time.
     fresh: u64,
@@ -94,7 +94,7 @@ struct Lane {
 }
 
 impl Lane {
-    /// Whether event time waits for the lane.
+    /// Whether event time waits for this partition.
     fn counts(&self) -> bool {
         self.number.is_some() && !self.kept.behind
     }
@@ -107,7 +107,7 @@ impl Lane {
         }
         self.passed_ms = self.passed_ms.max(passed_ms);
         let is_there = !self.kept.behind && self.kept.watermark >= self.passed_ms;
-        // The first rows of a new site are not late if the site has caught up with them.
+        // The first rows of a new site are not late if they bring the site up to the current event time.
         if !is_there || !self.is_new {
             self.overdue += rows;
         }
@@ -125,7 +125,7 @@ impl Lane {
         }
     }
 
-    /// How far the site is behind the other inputs. None: there is nothing to compare yet.
+    /// How far the site lags behind the other inputs. None: there is nothing to compare yet.
     fn lag_ms(&self, others_ms: Option<i64>) -> Option<i64> {
         Some(others_ms?.saturating_sub(self.kept.watermark?))
     }
@@ -147,15 +147,15 @@ pub struct Lanes {
     absences: Absences,
     /// Sites that appear after this time join a running job.
     settled_ms: i64,
-    /// No lane is open, and the task was told that this input is idle.
+    /// No partition is open, and this input was reported to the task as idle.
     rests: bool,
-    /// The job's other inputs do not wait for this one.
+    /// This input is detached: the job's other inputs do not wait for it.
     apart: bool,
 }
 
 impl Lanes {
-    /// `kept`: the state in the restored checkpoint. None: the job starts without a checkpoint, and waits for the
-    /// sites `awaited`.
+    /// `kept`: the state in the restored checkpoint. None: the job starts without a checkpoint, and waits for the sites
+    /// in `awaited`.
     pub fn new(
         hears: bool,
         max_hold_ms: Option<u64>,
@@ -184,19 +184,19 @@ impl Lanes {
                 lanes.open(&site);
             }
         }
-        // Watermarks follow after all lanes are opened, so that event time does not pass the slowest one.
+        // Emit watermarks only after all partitions are open, so that event time does not pass the slowest partition.
         let sites: Vec<String> = lanes.lanes.keys().cloned().collect();
         sites.iter().for_each(|site| lanes.tell(site));
         lanes
     }
 
-    /// The job was restarted soon after its first start: it still waits until this time for sites that are being
-    /// started.
+    /// Restores the deadline until which a job waits for sites that are still starting. Applies to a restart soon after
+    /// the job's first start.
     pub fn settle_at(&mut self, settled_ms: i64, now_ms: i64) {
         self.settled_ms = settled_ms.clamp(now_ms, now_ms.saturating_add(NEAR_MS));
     }
 
-    /// The same time for a checkpoint. None: it is over.
+    /// The deadline for sites that are still starting, to store in a checkpoint. None: it has passed.
     pub fn settles_ms(&self, now_ms: i64) -> Option<i64> {
         Some(self.settled_ms).filter(|settled_ms| *settled_ms > now_ms)
     }
@@ -210,7 +210,7 @@ impl Lanes {
         self.lanes.contains_key(site)
     }
 
-    /// The number of the site's lane, if it is open.
+    /// The number of the site's partition, if it is open.
     pub fn number(&self, site: &str) -> Option<usize> {
         self.lanes.get(site)?.number
     }
@@ -219,7 +219,7 @@ impl Lanes {
         self.lanes.get(site).is_some_and(|lane| lane.kept.behind)
     }
 
-    /// A site has connected for the first time, or again after its end.
+    /// Registers a site that has connected for the first time, or again after its input had ended.
     pub fn meet(&mut self, site: &str, now_ms: i64) {
         let joins = self.hears && now_ms >= self.settled_ms;
         let (is_new, before) = (!self.knows(site), self.lanes.get(site).copied().unwrap_or_default());
@@ -230,7 +230,7 @@ impl Lanes {
         self.open(site);
     }
 
-    /// Opens a lane for the site, with the lowest free number.
+    /// Opens a partition for the site, with the lowest free number.
     fn open(&mut self, site: &str) {
         let taken: BTreeSet<usize> = self.lanes.values().filter_map(|lane| lane.number).collect();
         let number = (0..).find(|number| !taken.contains(number)).unwrap_or_default();
@@ -238,14 +238,14 @@ impl Lanes {
         lane.number = Some(number);
         self.said.push_back(Polled::Opened(number));
         self.reached.open_at(number, lane.kept.watermark.unwrap_or(i64::MIN));
-        // The input counts again from now on, not only from the first rows.
+        // The input stops being idle now, not only when its first rows arrive.
         if std::mem::take(&mut self.rests) {
             self.said.push_back(Polled::Watermark(number, i64::MIN));
             self.reached.advance(number, i64::MIN);
         }
     }
 
-    /// The site's input has ended, or the site is gone.
+    /// Closes the site's partition: its input has ended, or the site will not return.
     pub fn end(&mut self, site: &str) {
         let Some(lane) = self.lanes.get_mut(site) else { return };
         let Lane { number, overdue, came_late, .. } = *lane;
@@ -256,14 +256,15 @@ impl Lanes {
         }
     }
 
-    /// Rows of a site were read. [`Lanes::hear`] is called next.
+    /// Counts rows that were read from a site. [`Lanes::hear`] is called next.
     pub fn read(&mut self, site: &str, rows: u64) {
         if let Some(lane) = self.lanes.get_mut(site) {
             lane.fresh += rows;
         }
     }
 
-    /// The site's event time after the last rows that were read. `others_ms`: the furthest of the job's other inputs.
+    /// Records the site's event time after the last rows that were read. `others_ms`: the highest watermark of the
+    /// job's other inputs.
     pub fn hear(&mut self, site: &str, time: Time, has_backlog: bool, now_ms: i64, others_ms: Option<i64>) {
         let reached = self.reached.current();
         let returns = self.lanes.get(site).is_some_and(|lane| lane.kept.behind || lane.joined_ms.is_some());
@@ -281,14 +282,14 @@ impl Lanes {
             }
             let (since_ms, before_ms) = *lane.lag.get_or_insert((now_ms, lag_ms));
             let is_time = now_ms.saturating_sub(since_ms) >= LONG_MS;
-            // The site does not catch up, because its clock is wrong or its rows always come late.
+            // The site does not catch up, because its clock is wrong or its rows always arrive late.
             let stays = is_time && lag_ms >= before_ms && self.absences.may_wait(lag_ms);
             if is_time {
                 lane.lag = Some((now_ms, lag_ms));
             }
             lane.kept.behind &= !is_near && !stays;
             self.apart |= returns && is_alone && !lane.kept.behind && lane.is_old(others_ms);
-            // The other inputs did not wait for an idle one.
+            // If this input was idle, the other inputs did not wait for it.
             let rested = self.apart || is_alone && lane.passed_ms.is_none();
             lane.count(if rested { reached.max(others_ms) } else { reached }, now_ms);
         }
@@ -297,8 +298,8 @@ impl Lanes {
         self.tell(site);
     }
 
-    /// An input that stands apart counts again when one of its sites is near the other inputs, or when no old rows are
-    /// left. Sites that are still far behind then have to catch up on their own.
+    /// A detached input holds back event time again when one of its sites is near the other inputs, or when no old rows
+    /// are left. Sites that still lag far behind then have to catch up on their own.
     fn catch_up(&mut self, is_near: bool, others_ms: Option<i64>) {
         let is_read = || self.lanes.values().filter(|lane| lane.counts()).all(|lane| lane.is_read);
         if !self.apart || !is_near && !is_read() {
@@ -317,8 +318,8 @@ impl Lanes {
         }
     }
 
-    /// Called regularly: gives up sites that were away for too long. `others_connected`: a site of any input is
-    /// connected.
+    /// Called periodically: stops waiting for sites that were offline for too long. `others_connected`: a site of any
+    /// input is connected.
     pub fn look(&mut self, now_ms: i64, others_connected: bool, link: impl Fn(&str) -> Link) {
         if !self.absences.is_due(now_ms) {
             return;
@@ -350,7 +351,7 @@ impl Lanes {
         }
         self.catch_up(false, None);
         if self.hears && !self.rests && self.lanes.values().all(|lane| lane.number.is_none()) {
-            // If all sites were given up, none of them is still being started.
+            // If all known sites were deleted, there is no need to wait for sites that are still starting.
             let are_gone = !self.lanes.is_empty() && self.lanes.keys().all(|site| link(site).is_gone);
             if are_gone || now_ms >= self.settled_ms {
                 self.rests = true;
@@ -360,7 +361,7 @@ impl Lanes {
         }
     }
 
-    /// Tells the task the lane's watermark and whether it is idle, if that has changed.
+    /// Reports the partition's watermark and idleness to the task, if either has changed.
     fn tell(&mut self, site: &str) {
         let Some(lane) = self.lanes.get_mut(site).filter(|_| self.hears) else { return };
         let Some(number) = lane.number else { return };
@@ -385,8 +386,7 @@ impl Lanes {
         }
     }
 
-    /// Saves the watermarks of the lanes, if the task computes them. The task may not have opened the newest lanes
-    /// yet.
+    /// Saves the watermarks of the partitions, if the task computes them. The task may not have opened the newest partitions yet.
     pub fn save_watermarks(&mut self, watermarks: &[i64]) {
         let is_time = |watermark: &i64| (i64::MIN + 1..END_OF_TIME).contains(watermark);
         for lane in self.lanes.values_mut().filter(|_| !self.hears) {
@@ -395,7 +395,7 @@ impl Lanes {
         }
     }
 
-    /// The watermark with which a lane opens.
+    /// The restored watermark with which a partition opens.
     pub fn restored_watermark(&self, number: usize) -> Option<i64> {
         self.lanes.values().find(|lane| lane.number == Some(number))?.kept.watermark
     }
@@ -430,7 +430,7 @@ impl Lanes {
     pub fn waits_for(&self) -> Option<WaitsFor> {
         let holds = |(_, lane): &(&String, &Lane)| lane.counts() && !(lane.kept.idle && lane.is_read);
         let away = |site: &str| self.absences.of(site).map(|away| away.since_ms.max(0) as u64);
-        // Among equal ones a disconnected site comes first, because the others can still advance.
+        // On equal watermarks a disconnected site ranks first, because the others can still advance.
         let rank = |(site, lane): &(&String, &Lane)| (lane.kept.watermark, away(site).is_none());
         let (site, last) = self.lanes.iter().filter(holds).min_by_key(rank)?;
         let first = self.lanes.values().filter_map(|lane| lane.kept.watermark).max();
@@ -439,7 +439,7 @@ impl Lanes {
     }
 }
 
-/// Whether an event is still reported to the user.
+/// Whether an event is recent enough to be reported to the user.
 fn is_recent(at_ms: i64, now_ms: i64) -> bool {
     now_ms.saturating_sub(at_ms) < LONG_MS
 }

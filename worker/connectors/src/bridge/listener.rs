@@ -1,5 +1,5 @@
-//! Executes the rules of the upper end: passes the messages of sites to the source's task, and listens for sites if
-//! the table has a port.
+//! Drives the receiver state machine: passes the messages of sites to the source's task, and listens for sites if the
+//! table has a port.
 
 use super::receiver::{Action, Chunk, Event, Receiver};
 use super::{KEEPALIVE_ABOVE, KEEPALIVE_TIMEOUT, WINDOW_BYTES};
@@ -28,15 +28,15 @@ use tonic::{Request, Response, Status, Streaming};
 const BIND: Duration = Duration::from_secs(10);
 const BIND_AGAIN: Duration = Duration::from_millis(100);
 
-/// State shared by the task and the calls of sites.
+/// State shared by the source's task and the gRPC calls of sites.
 #[derive(Debug)]
 pub struct Hub {
     pub receiver: Receiver,
     /// A permanent error that fails the job.
     pub failed: Option<Error>,
-    /// Deleted sites; sites below them are deleted as well.
+    /// Deleted sites. Their descendant sites count as deleted as well.
     pub deleted: Arc<BTreeSet<String>>,
-    /// A site below this coordinator is connected, for any input.
+    /// A child site of this coordinator is connected, for any input.
     pub others_connected: bool,
     /// Sites that do not, or no longer, belong to the job.
     excluded: BTreeSet<String>,
@@ -48,7 +48,7 @@ pub struct Hub {
     over: Option<&'static str>,
 }
 
-/// Messages to a site.
+/// Pending messages to a site.
 #[derive(Debug, Default)]
 struct Session {
     /// At most one message of each kind: a new one replaces the old one.
@@ -94,7 +94,7 @@ impl Hub {
                     match self.on_gap {
                         BridgeGap::Continue => tracing::warn!("stream '{}': {what}", self.stream),
                         BridgeGap::Fail => {
-                            let what = format!("{what}; with 'on-gap' = 'continue' the job counts them and goes on");
+                            let what = format!("{what}; with 'on-gap' = 'continue' the job counts them and continues");
                             self.failed.get_or_insert(Error::new(Code::Corrupt, what));
                         }
                     }
@@ -103,7 +103,7 @@ impl Hub {
         }
     }
 
-    /// Whether the site is not connected, and it or a site above it was deleted or does not belong to the job.
+    /// Whether the site is not connected, and it or one of its ancestors was deleted or does not belong to the job.
     pub fn is_gone(&self, site: &str) -> bool {
         let ends = site.match_indices('/').map(|(end, _)| end).chain([site.len()]);
         let mut names = ends.map(|end| &site[..end]);
@@ -118,7 +118,7 @@ impl Hub {
         }
     }
 
-    /// The last chunk cannot be read by this table. It stays at the site, which tries again from time to time.
+    /// Rejects the last chunk, which this table cannot read. The chunk stays at the site, which retries periodically.
     pub fn refuse(&mut self, site: &str, why: &str) {
         if let Some(session) = self.receiver.give_back(site) {
             self.close(session, Status::failed_precondition(why));
@@ -133,7 +133,7 @@ impl Hub {
         }
     }
 
-    /// Err: how the message violates the protocol.
+    /// Handles a message from a site. Err: how the message violates the protocol.
     fn take(&mut self, session: u64, message: Up) -> std::result::Result<(), String> {
         let event = match message.body {
             Some(Body::Hello(hello)) if hello.stream != self.stream => {
@@ -200,11 +200,11 @@ async fn serve(at: SocketAddr, hub: Shared) -> Result<()> {
         }
     };
     let Ok(incoming) = tokio::time::timeout(BIND, incoming).await else {
-        return Err(Error::new(Code::Unavailable, format!("cannot listen on {at}: another program has the port")));
+        return Err(Error::new(Code::Unavailable, format!("cannot listen on {at}: another process has the port")));
     };
     let service = BridgeServer::new(Service { hub }).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
     let server = Server::builder()
-        // The rules limit the unread data, so flow control need not.
+        // The receiver limits the unread data, so HTTP/2 flow control need not.
         .initial_stream_window_size(2 * WINDOW_BYTES as u32)
         .initial_connection_window_size(2 * WINDOW_BYTES as u32)
         .http2_keepalive_interval(Some(KEEPALIVE_ABOVE))
@@ -227,7 +227,7 @@ impl bridge_server::Bridge for Service {
     }
 }
 
-/// Passes the messages of a call to the source: `first`, which was already read, and the following ones.
+/// Passes the messages of a call to the source: `first`, which was already read, and all that follow.
 pub fn attend(hub: Shared, first: Option<Up>, mut messages: Streaming<Up>) -> Answers {
     let session = {
         let mut hub = lock(&hub);
@@ -252,7 +252,7 @@ pub fn attend(hub: Shared, first: Option<Up>, mut messages: Streaming<Up>) -> An
         }
         let mut hub = lock(&hub);
         hub.step(Event::Lost { session });
-        hub.close(session, Status::aborted("the site has ended it"));
+        hub.close(session, Status::aborted("the site has ended the call"));
     });
     answers
 }

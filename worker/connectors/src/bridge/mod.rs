@@ -1,14 +1,16 @@
-//! Store and forward between two jobs: a transactional sink at a site, a replayable source above it.
+//! Store and forward between two jobs: a transactional sink at a site, and a replayable source at its parent.
 //!
-//! The sink writes rows to a log on the site's disk; what a completed checkpoint of the site holds is sent. The source's
-//! cursors are part of the checkpoints above, and only what all checkpoints that are kept there hold is deleted below. So rows
-//! count once, whichever end is killed, and a site that is cut off goes on.
+//! The sink writes rows to a log on the site's disk, and sends those that a completed checkpoint of the site covers.
+//! The source's cursors are part of the parent's checkpoints, and the site deletes only rows that all retained
+//! checkpoints of the parent cover. So rows count exactly once, whichever end is killed, and an offline site keeps
+//! running.
 //!
-//! [`sender`] and [`receiver`] are the rules of the two ends, without I/O; [`history`] is what both know of a log that was
-//! written anew; [`lanes`] and [`absence`] say for which sites event time above waits, and how long. `sink` and `uplink` drive
-//! the lower end, `source` and `listener` the upper one; `rows` and `columns` are the form of rows. [`Bridges`] joins ends that
-//! have no address of their own, and [`bucket`] decides which of its sinks sends next. [`shortage`] says what a log without room
-//! does, and [`dropped`] counts the rows that went to make some.
+//! [`sender`] and [`receiver`] are the state machines of the two ends, without I/O; [`history`] lets both detect a
+//! rewritten log; [`lanes`] and [`absence`] decide which sites the parent's event time waits for, and how long. `sink`
+//! and `uplink` drive the sending end, `source` and `listener` the receiving end; `rows` and `columns` encode rows.
+//! [`Bridges`] connects ends that have no address of their own, and [`bucket`] decides which of its sinks sends next.
+//! [`shortage`] decides what a log does without free space, and [`dropped`] counts the rows that were deleted to free
+//! some.
 
 mod absence;
 mod bridges;
@@ -35,7 +37,7 @@ mod turns;
 mod uplink;
 mod waiting;
 
-/// For the simulation of whole fleets, which has its own drivers.
+/// The state machines, exported for the fleet simulation, which has its own drivers.
 pub mod rules {
     pub mod above {
         pub use super::super::lanes::{Kept, Lanes, Link};
@@ -56,8 +58,8 @@ pub use source::BridgeSource;
 
 use std::time::Duration;
 
-/// Largest amount of unread data of a site, on the link and at the parent site: enough for 10 Mbit/s with a round trip
-/// of a second, and still acceptable when a thousand sites have a backlog.
+/// Maximum unread data of a site, in flight and at the parent site: enough for 10 Mbit/s with a round trip of a second,
+/// and still acceptable when a thousand sites have a backlog.
 const WINDOW_BYTES: u64 = 1 << 20;
 
 /// Largest size of a chunk. A larger row cannot be sent.
@@ -66,11 +68,11 @@ const CHUNK_BYTES_MAX: u64 = 64 << 20;
 /// A chunk is closed when its rows use about this much memory, or at a checkpoint.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// After this time without traffic a ping is sent, and the answer must come within the same time.
+/// After this time without traffic a ping is sent, and the answer must arrive within the same time.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The same for two jobs without a coordinator between them: their tunnel may use a link that is paid by the byte. The
-/// upper end sends the first ping.
+/// Keepalive intervals for two jobs without a coordinator between them: their tunnel may use a metered link. The
+/// receiving end pings first.
 const KEEPALIVE_ABOVE: Duration = Duration::from_secs(45);
 const KEEPALIVE_BELOW: Duration = Duration::from_secs(120);

@@ -1,11 +1,11 @@
-//! Opens the log of the lower end: at the position of a checkpoint, or as a new one.
+//! Opens the log of a bridge sink: at the position of a checkpoint, or as a new log.
 
 use crate::error::{Code, Context, Error, Result};
 use crate::journal::{Directory, Journal, Size};
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 
-/// Returns the log `known` to its state at a checkpoint, where it ended before record `end`.
+/// Rewinds the log with id `known` to its state at a checkpoint, where it ended before record `end`.
 pub fn go_back(name: &str, log: &Path, size: Size, known: Option<u64>, end: u64) -> Result<Journal<Directory>> {
     let failed = |error: Error| Error::new(error.code, format!("{name}: {error}"));
     let open = || -> Result<Journal<Directory>> {
@@ -27,8 +27,8 @@ pub fn go_back(name: &str, log: &Path, size: Size, known: Option<u64>, end: u64)
     }
     if end > 0 {
         tracing::warn!(
-            "{name}: this machine does not have the log that the checkpoint goes on from; rows before {end} that were not sent \
-             are missing, and the place above says how many"
+            "{name}: this machine does not have the log that the checkpoint refers to; rows before {end} \
+             that were not sent are missing, and the parent site reports how many"
         );
     }
     drop(journal);
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn fresh_start_says_which_rows_it_deletes() {
+    fn fresh_start_logs_which_rows_it_deletes() {
         let directory = tempfile::tempdir().expect("a directory");
         let start = || {
             let size = Size { limit: 1 << 30, file_bytes: 1 };

@@ -1,17 +1,17 @@
-//! The rate at which rows have arrived at a bridge: an estimate for the time in which the site is disconnected. Pure.
+//! Estimates the rate at which rows arrive at a bridge sink, to predict the backlog while the site is offline. No I/O.
 
 use std::collections::VecDeque;
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 
-/// A shorter time is not enough to estimate an hour.
+/// Minimum observation time for estimating an hourly rate.
 const LEAST_MS: u64 = 10_000;
 
 /// Rows and bytes of the last hour in which the sink ran, by minute.
 #[derive(Debug, Default)]
 pub struct Rate {
-    /// The start of counting.
+    /// When counting began.
     began_ms: u64,
     /// Number of the minute since 1970, with its rows and bytes. Minutes without rows are missing.
     minutes: VecDeque<(u64, u64, u64)>,
@@ -71,7 +71,7 @@ mod tests {
         writes(&mut rate, start + 20, start + 10_000);
         assert_eq!(rate.per_hour((start + 10_000) * 1000), (3_600, 360_000));
         assert!(rate.minutes.len() <= 61, "{}", rate.minutes.len());
-        // Half an hour without rows, then more than one.
+        // Half an hour without rows, then more than an hour.
         let (rows, _) = rate.per_hour((start + 11_800) * 1000);
         assert!((1_750..1_850).contains(&rows), "{rows}");
         assert_eq!(rate.per_hour((start + 20_000) * 1000), (0, 0));

@@ -1,9 +1,10 @@
-//! The upper end of a bridge, without I/O: which log speaks for a site, from where it is read, and what it may delete.
+//! The receiving end of a bridge, without I/O: decides which log may send for a site, where it is read from, and what
+//! it may delete.
 //!
-//! For each site a [`Cursor`] says what the job has read. It is part of every checkpoint, so a job that goes back asks for the
-//! rows again. A site is told that rows are not needed any more when all checkpoints that are kept hold them, never because
-//! they were received. Of two logs that both speak for a site, the one with the lower generation is fenced; a generation is
-//! told to a site only when a completed checkpoint holds it, so that no restart forgets it.
+//! For each site a [`Cursor`] records what the job has read. It is part of every checkpoint, so a restored job requests
+//! the rows again. Rows are acknowledged to a site when all retained checkpoints cover them, never merely because they
+//! were received. Of two logs that both send for a site, the one with the lower generation is fenced. A generation is
+//! sent to a site only when a completed checkpoint holds it, so that no restart loses it.
 
 use super::history::{Read, agreed, follows, is_related, remember};
 use super::{CHUNK_BYTES_MAX, WINDOW_BYTES};
@@ -15,14 +16,13 @@ use ef_proto::wire::generated::bridge::{Acked, Hello, Span, Start};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Positions of at least this many completed checkpoints are kept, because the newest one may turn out to be
-/// unreadable.
+/// Positions of at least this many completed checkpoints are retained, because the newest one may turn out to be unreadable.
 const RETAINED: usize = 2;
 
 /// Number of former logs that are remembered for each site.
 const GIVEN_UP: usize = 16;
 
-/// What the job has read from a site.
+/// The job's read position in a site's log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Cursor {
     pub generation: u64,
@@ -44,7 +44,7 @@ impl Cursor {
         self.given_up.iter().filter_map(|read| read.common(own)).fold(now, u64::max)
     }
 
-    /// The site now has the log with this history, whose records from `end` on are new.
+    /// Switches to the site's log with this history, whose records from `end` on are new.
     fn turn_to(&mut self, own: Vec<Start>, end: u64) {
         let next = self.next_of(&own).min(end);
         // The log that was read before may return, even if this one continues at the same number: two copies of a disk
@@ -67,7 +67,7 @@ pub struct Chunk {
     pub bytes: Bytes,
 }
 
-/// `session`: a number that identifies the connection, and is never used again.
+/// Input of the receiver. `session`: a number that identifies the connection and is never reused.
 #[derive(Clone, Debug)]
 pub enum Event {
     Hello {
@@ -81,7 +81,7 @@ pub enum Event {
     Lost {
         session: u64,
     },
-    /// The checkpoint of this epoch has the cursors in their present state.
+    /// The checkpoint of this epoch stores the cursors in their present state.
     Snapshot(Epoch),
     Completed(Epoch),
 }
@@ -119,7 +119,7 @@ struct Site {
     kept: VecDeque<Mark>,
 }
 
-/// What is sent to acknowledge a cursor.
+/// The position that is sent to the site to acknowledge a cursor.
 #[derive(Clone, Copy, Debug)]
 struct Mark {
     generation: u64,
@@ -132,13 +132,13 @@ struct Session {
     id: u64,
     /// The end of the site's log when it connected.
     end: u64,
-    /// The end of the received records. None: the site has not been told where to start.
+    /// The end of the received records. None: the site has not received its start position yet.
     received: Option<u64>,
     queue: VecDeque<Chunk>,
     queued_bytes: u64,
     taken_bytes: u64,
     /// The last acknowledgement that was sent. It is not repeated with each checkpoint: that would cost a quiet site
-    /// more than all other traffic on a link that is paid by the byte.
+    /// more than all other traffic on a metered link.
     acked: Option<Acked>,
 }
 
@@ -146,9 +146,9 @@ struct Session {
 pub struct Receiver {
     sites: BTreeMap<String, Site>,
     on_gap: BridgeGap,
-    /// The generations that this start of the job assigns are higher than this one.
+    /// This run of the job assigns only generations higher than this number.
     generations: u64,
-    /// The positions of this many completed checkpoints are kept: a job may start from any of them.
+    /// The positions of this many completed checkpoints are retained: a job may start from any of them.
     retained: usize,
 }
 
@@ -160,7 +160,7 @@ impl Receiver {
         Receiver { sites, on_gap, generations: incarnation << 16, retained: RETAINED }
     }
 
-    /// For a job that keeps this many checkpoints.
+    /// Sets the number of checkpoints that the job retains.
     pub fn retaining(self, checkpoints: usize) -> Receiver {
         Receiver { retained: checkpoints.max(RETAINED), ..self }
     }
@@ -209,7 +209,7 @@ impl Receiver {
         Some((chunk, from, Action::Say { session: session.id, answer }))
     }
 
-    /// Returns a chunk that could not be read: it is requested again. Returns the connection to be closed.
+    /// Puts back a chunk that could not be read, so that it is requested again. Returns the connection to close.
     pub fn give_back(&mut self, site: &str) -> Option<u64> {
         let Site { cursor, before, session, .. } = self.sites.get_mut(site)?;
         // The cursor returns to its state before the last Hello, and the next Hello changes it again.
@@ -268,7 +268,7 @@ impl Receiver {
             actions.push(Action::Close { session: old.id, why: "the site has connected again" });
         }
         let next = known.next_of(&hello.starts);
-        // The site has lost rows that were read here, without noticing it, or is a copy of a log that has continued.
+        // The site has lost rows that were read here without noticing it, or is a copy of a log that has advanced since.
         let is_behind = generation == known.generation && (!is_ours || hello.end < next);
         let renews = match generation {
             // The message with this log's generation may have been lost.
@@ -345,7 +345,7 @@ impl Site {
     fn completed(&mut self, epoch: Epoch, retained: usize) -> Vec<Action> {
         let was_waiting = self.is_waiting();
         while let Some((_, mark)) = self.snapshots.pop_front_if(|(of, _)| *of <= epoch) {
-            // Older epochs were aborted: this one covers them.
+            // Older epochs were aborted, and the completed epoch covers them.
             if self.snapshots.front().is_none_or(|(of, _)| *of > epoch) {
                 self.durable_generation = self.durable_generation.max(mark.generation);
                 self.kept.push_back(mark);
@@ -376,7 +376,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn site_hears_once_what_it_may_delete() {
+    fn acknowledgement_is_sent_once() {
         let mut receiver = Receiver::new(BTreeMap::new(), BridgeGap::Fail, 1);
         let start = Start { id: 7, from: 0 };
         let mut generation = 0;
@@ -401,7 +401,7 @@ mod tests {
         assert_eq!(acked, [(1, 1), (2, 1)], "once over each connection: {said:?}");
     }
     #[test]
-    fn site_keeps_what_the_oldest_checkpoint_of_the_job_may_ask_for() {
+    fn site_retains_rows_for_the_oldest_checkpoint() {
         for (retained, expected) in [(1, 1), (2, 1), (5, 4)] {
             let start = Start { id: 7, from: 0 };
             let read = Read { starts: vec![start], next: 0 };
@@ -411,7 +411,7 @@ mod tests {
             let hello =
                 Hello { site: "plant-a".into(), starts: vec![start], generation: 1, end: 10, ..Hello::default() };
             receiver.step(Event::Hello { session: 1, hello });
-            // One record for each checkpoint: how far the last one is from what the site may delete.
+            // Writes one record per checkpoint, and measures how far the acknowledged position trails the last record.
             let mut kept = None;
             for record in 0..10 {
                 let chunk = Chunk { first: record, end: record + 1, bytes: Bytes::from_static(b"row") };

@@ -1,6 +1,6 @@
-//! The encoding of rows in a chunk of the log, on the disk and on the link, after the names and types of their
-//! columns. So a log that an older version of a job has written is read by column name. After the rows comes the
-//! site's event time, if it is known.
+//! The encoding of rows in a log chunk, on disk and on the wire. The names and types of the columns come first, so a
+//! log that an older revision of a job has written is read by column name. The site's event time follows the rows, if
+//! it is known.
 
 use super::columns;
 use crate::codec::{Compression, Encoder, Payload, decode};
@@ -48,12 +48,12 @@ impl Time {
 /// Largest size of the columns' names and types.
 const SCHEMA_BYTES_MAX: usize = 1 << 20;
 
-/// The encoding of rows. Both can be read.
+/// The encoding of the rows in a chunk. The reader supports both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     /// An Arrow IPC message with zstd, which all versions can read.
     Message,
-    /// The encoding of [`columns`], after an empty message. A time without rows has no schema either.
+    /// The encoding of [`columns`], after an empty message. A chunk with only event time has no schema either.
     Columns,
 }
 
@@ -76,7 +76,7 @@ impl Packer {
         Ok(Packer { schema, rows, encoder })
     }
 
-    /// A chunk without rows, when event time has advanced without them.
+    /// Encodes a chunk with only event time, for when the watermark has advanced without rows.
     pub fn pack_time(&mut self, time: Time) -> Result<Vec<u8>> {
         self.pack(&RecordBatch::new_empty(self.rows.clone()), time)
     }
@@ -117,10 +117,10 @@ pub fn is_silent(count: u32, body: &[u8]) -> bool {
     count == 1 && (body.is_empty() || rows() == Some(0))
 }
 
-/// The source of a column.
+/// Where the values of a column come from.
 enum Origin {
     Column(usize),
-    /// A sent column with another type.
+    /// A column that was sent with another type, and is cast.
     Cast(Program),
     Null,
     /// The name of a NOT NULL column that the site has not sent: no row can be read.
@@ -131,7 +131,7 @@ enum Origin {
 pub struct Unpacker {
     schema: SchemaRef,
     source: plan::Source,
-    /// Both ends belong to one job, of which the site may run an older version.
+    /// Both ends belong to one job, of which the site may run an older revision.
     is_part: bool,
     /// The columns of the last chunk, their Arrow schema, and the source of each of this table's columns.
     known: Option<(Bytes, SchemaRef, Vec<Origin>)>,
@@ -141,7 +141,7 @@ impl Unpacker {
     pub fn new(source: &plan::Source) -> Unpacker {
         let is_part = matches!(&source.connector, SourceConnector::Bridge(bridge) if bridge.listen.is_empty());
         let mut columns = source.physical.clone();
-        // Columns are nullable, because expressions may have produced NULLs; the written tables refuse them.
+        // Columns are nullable, because expressions may have produced NULLs; the sink tables reject those.
         columns.fields.iter_mut().for_each(|field| field.nullable |= is_part);
         Unpacker { schema: columns.to_arrow(), source: source.clone(), is_part, known: None }
     }
@@ -232,7 +232,7 @@ fn push_part(part: &[u8], into: &mut Vec<u8>) {
     into.extend_from_slice(part);
 }
 
-/// A value that does not fit the type becomes NULL.
+/// Compiles a cast in which a value that does not fit the type becomes NULL.
 fn cast(sent: &Schema, at: usize, to: &Field) -> Result<Program> {
     let input = Box::new(Expr::column(at, sent.fields[at].ty.clone()));
     Program::compile(&Expr { kind: ExprKind::Cast { input, safe: true }, ty: to.ty.clone() }, sent)
@@ -246,7 +246,7 @@ fn part(bytes: &mut Bytes) -> Result<Bytes> {
 }
 
 fn damaged() -> Error {
-    Error::corrupt("its rows end in the middle")
+    Error::corrupt("its rows are truncated")
 }
 
 #[cfg(test)]
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_of_an_older_text_keep_what_it_has_made_of_them() {
+    fn rows_of_an_older_revision_keep_their_computed_columns() {
         let column = |made_of: &str, becomes: &str, ty, nullable| {
             Field::new(crossing_name(made_of, [&becomes.to_string()]), ty, nullable)
         };
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_of_others_are_an_error_and_no_panic() {
+    fn foreign_bytes_are_an_error_not_a_panic() {
         let site = Field::new("site", DataType::String, true);
         let mut unpacker = Unpacker::new(&source(vec![Field::new("n", DataType::Int64, false), site]));
         for form in FORMS {
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn time_stands_behind_rows_and_travels_without_them() {
+    fn event_time_follows_rows_or_is_sent_alone() {
         let fields = vec![Field::new("name", DataType::String, true), Field::new("site", DataType::String, true)];
         let mut unpacker = Unpacker::new(&source(fields));
         let schema = Schema::new(vec![Field::new("name", DataType::String, false)]);

@@ -1,8 +1,8 @@
-//! The lower end of a bridge, without I/O: what a site sends, and what of its log may go.
+//! The sending end of a bridge, without I/O: decides what a site sends, and which part of its log may be deleted.
 //!
-//! Only committed records are sent: [`Event::Committed`] comes when a checkpoint of the site is complete. Records are released
-//! only by [`Answer::Acked`]: no checkpoint that is kept above needs them. What was merely received counts for nothing but the
-//! window. Answers of an earlier connection are not to be handed in.
+//! Only committed records are sent: [`Event::Committed`] arrives when a checkpoint of the site is complete. Records are
+//! released only by [`Answer::Acked`], which means that no retained checkpoint of the parent needs them. Mere receipt
+//! only frees the flow-control window. The driver must not pass in answers from an earlier connection.
 
 use super::WINDOW_BYTES;
 use super::history::agreed;
@@ -16,7 +16,7 @@ pub enum Event {
         first: u64,
     },
     Lost,
-    /// Older records are deleted, perhaps before they were sent.
+    /// The log now begins at this record. Older records were deleted, perhaps before they were sent.
     Begins(u64),
     /// A completed checkpoint of the site has all records below this number.
     Committed(u64),
@@ -31,7 +31,7 @@ pub enum Event {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     Say(Hello),
-    /// Must be durable before the following actions.
+    /// Persist this state. It must be durable before the following actions run.
     Keep {
         generation: u64,
         starts: Vec<Start>,
@@ -88,7 +88,7 @@ impl Sender {
             (Event::Lost, phase) => *phase = Phase::Away,
             (Event::Begins(first), phase) => {
                 self.first = first;
-                // The parent site is told what is missing, and answers where to continue.
+                // A new Hello reports the missing records to the parent site, which answers where to continue.
                 if matches!(phase, Phase::Sending { next, .. } if *next < first) {
                     actions.push(self.hello());
                 }
@@ -119,8 +119,8 @@ impl Sender {
                 *phase = Phase::Sending { next, sent_bytes: 0, taken_bytes: 0, busy: false };
             }
             (Answer::Renew(generation), Phase::Greeting) if generation > self.generation => {
-                // The Hello has told the parent site where the log ends. If the disk had lost later records, their
-                // numbers would be used again for other rows.
+                // The Hello has reported the end of the log to the parent site. If the disk had lost later records,
+                // their numbers would be reused for other rows.
                 let last = self.starts.last().map_or(0, |start| start.id);
                 self.starts.push(Start { id: last.wrapping_add(1), from: self.said });
                 self.generation = generation;
@@ -141,7 +141,7 @@ impl Sender {
                     self.released = next;
                     actions.push(Action::Release(next));
                 }
-                // After the action that frees space on the disk.
+                // Persist only after the release, which frees disk space.
                 if at > 0 {
                     actions.push(self.keep());
                 }
@@ -164,7 +164,7 @@ impl Sender {
             starts: self.starts.clone(),
             first: self.first,
             end: self.end,
-            // The driver fills them in.
+            // The driver fills in these spans.
             silent: Vec::new(),
         })
     }

@@ -1,7 +1,6 @@
-//! What the lower end does when there is no space for the next chunk of its log. Pure.
+//! Decides what a bridge sink does when there is no space for the next chunk of its log. No I/O.
 //!
-//! Rows for the parent site leave a part of the disk free, and use that part only if nothing else would free any
-//! space.
+//! Rows for the parent site leave a part of the disk in reserve, and use that reserve only if nothing else would free any space.
 
 /// Which space is exhausted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,7 +16,7 @@ pub enum Lack {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
     DropOldest,
-    /// Write anyway, into the space that is kept free.
+    /// Write anyway, into the reserved space.
     TakeKept,
     /// Wait until rows are sent, or space was freed elsewhere.
     Wait,
@@ -25,7 +24,7 @@ pub enum Remedy {
     Fail,
 }
 
-/// The state of the log at that time.
+/// The state of a bridge sink's log when space runs out.
 #[derive(Clone, Copy, Debug)]
 pub struct Shortage {
     /// Rows may be deleted before they are sent.
@@ -34,7 +33,7 @@ pub struct Shortage {
     pub has_old: bool,
     /// Rows are being sent, which will free space.
     pub sends: bool,
-    /// The chunk belongs to an unfinished checkpoint, and fits into the space that is kept free for it.
+    /// The chunk belongs to an unfinished checkpoint, and fits into the space reserved for that.
     pub is_kept: bool,
 }
 
@@ -55,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn oldest_rows_go_first_and_a_log_waits_only_for_what_makes_room() {
+    fn oldest_rows_are_dropped_first_and_a_log_waits_only_if_space_will_be_freed() {
         let all = [Lack::Share, Lack::Disk, Lack::Log];
         let remedies = |shortage: Shortage| all.map(|lack| shortage.remedy(lack));
         let waits = Shortage { drops: false, has_old: true, sends: true, is_kept: false };

@@ -1,7 +1,8 @@
-//! Both ends of a bridge in a simulated world, from one seed: a network that loses, repeats, delays and cuts, disks that forget
-//! what was not synced, crashes of either end, jobs that go back to older checkpoints, a table that refuses rows, a site that
-//! goes back to an old copy of its disk, and one that gets a new disk while its old one still runs somewhere. In half of the
-//! worlds a site also deletes its oldest rows to make room. `invariants` has what must hold after every step.
+//! Simulates both ends of a bridge from one seed: a network that loses, repeats and delays messages and cuts
+//! connections, disks that lose unsynced data, crashes of either end, jobs that restore older checkpoints, a table that
+//! rejects rows, a site that is restored from an old copy of its disk, and a site that gets a new disk while its old
+//! one still runs somewhere. For half of the seeds a site also deletes its oldest rows to free space. `invariants`
+//! checks what must hold after every step.
 
 mod copies;
 mod invariants;
@@ -19,7 +20,7 @@ use rand::{Rng, SeedableRng};
 use site::{Link, SILENT, Site};
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
-/// Negative controls: what the simulation must find.
+/// Planted bugs that the simulation must detect.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Bug {
     None,
@@ -27,26 +28,26 @@ enum Bug {
     AcknowledgesReceipt,
     /// The sender sees rows before their checkpoint is complete.
     SendsUncommitted,
-    /// A log with a lower generation speaks for the site.
+    /// A log with a lower generation may send for the site.
     DoesNotFence,
-    /// Rows that a table cannot take count as read.
+    /// Rows that a table rejects count as read.
     ForgetsRefused,
-    /// A site sends all that it has, and what came within the last steps is dropped above. Cursors count for nothing.
+    /// A site sends all its rows, and the parent drops those that it saw within the last steps. Cursors are ignored.
     DedupsByTime,
-    /// Rows are dropped that no completed checkpoint of the site holds.
+    /// Rows are dropped although no completed checkpoint of the site covers them.
     DropsUncommitted,
-    /// The sender does not hear that rows were dropped.
+    /// The sender is not notified that rows were dropped.
     DropsSilently,
-    /// Records that were no rows count as lost rows.
+    /// Records that were not rows count as lost rows.
     CountsRecords,
-    /// What was read of a log that was written anew since is forgotten with each start of the job above.
+    /// The read positions in logs that were rewritten since are lost whenever the parent's job restarts.
     ForgetsGivenUp,
 }
 
 /// How many steps [`Bug::DedupsByTime`] remembers.
 const REMEMBERED: u64 = 200;
 
-/// What the job above has read, and its cursors.
+/// The rows that the parent's job has read, and its cursors.
 #[derive(Clone, Default)]
 struct State {
     rows: Vec<u64>,
@@ -58,36 +59,36 @@ struct State {
 struct World {
     rng: SmallRng,
     bug: Bug,
-    /// Old images of the site, and the one that counts.
+    /// The replaced disk images of the site, and the current one.
     sites: Vec<Site>,
     receiver: Receiver,
     state: State,
     snapshots: VecDeque<(Epoch, State)>,
-    /// The newest two: the job may start from either.
+    /// The two newest checkpoints: the job may start from either.
     kept: VecDeque<State>,
     epoch: u64,
     incarnation: u64,
     sessions: u64,
     next_row: u64,
-    /// Rows that a completed checkpoint of a site has held, and which image made them.
+    /// Rows that a completed checkpoint of a site has covered, and the disk image that wrote them.
     committed: BTreeMap<u64, usize>,
-    /// The image that a checkpoint above has accepted.
+    /// The disk image that a checkpoint of the parent has accepted.
     accepted: usize,
     faults: bool,
     acknowledged: u64,
-    /// Checkpoints of sites without a link.
+    /// Number of checkpoints that sites completed while offline.
     alone: u64,
-    /// The highest one that the receiver had since the job above began.
+    /// The highest generation that the receiver has had since the parent's job started.
     generation: u64,
     /// An old copy of the newest disk.
     image: Option<Site>,
     restored_images: u64,
-    /// What each record of the log was when it was sent, by the start of the job that had written it.
+    /// The content of each log record when it was sent, keyed by the job start that wrote it.
     sent: BTreeMap<(u64, u64), u64>,
     steps: u64,
-    /// When each row came last.
+    /// The step at which each row last arrived.
     came: BTreeMap<u64, u64>,
-    /// Sites delete their oldest rows to make room.
+    /// Sites delete their oldest rows to free space.
     drops: bool,
     /// Rows that were declared lost.
     lost: u64,
@@ -181,12 +182,12 @@ impl World {
     fn complete(&mut self, at: usize) -> Checked {
         let Some(end) = self.sites[at].prepared.take() else { return Ok(()) };
         self.record(at, end);
-        // A site that is cut off waits for nothing.
+        // An offline site completes checkpoints without waiting.
         self.alone += u64::from(self.sites[at].link.is_none());
         self.tell(at, sender::Event::Committed(end))
     }
 
-    /// Only what a checkpoint of the site holds may go.
+    /// Only rows that a checkpoint of the site covers may be dropped.
     fn drop_oldest(&mut self, at: usize) -> Checked {
         let site = &mut self.sites[at];
         let end = if self.bug == Bug::DropsUncommitted { site.synced } else { site.committed() };
@@ -202,13 +203,13 @@ impl World {
         self.committed.extend(site.rows[..end as usize].iter().map(|row| (*row, at)));
     }
 
-    /// The disk keeps what was synced, and any part of the rest. The job goes on from its newest checkpoint, or from an older
-    /// one that a person has chosen.
+    /// The disk keeps what was synced, and any part of the rest. The job resumes from its newest checkpoint, or from an
+    /// older one that the user has chosen.
     fn crash_below(&mut self, at: usize) -> Checked {
         if self.rng.random_bool(0.3)
             && let Some(end) = self.sites[at].prepared.take()
         {
-            // The manifest was written, and the sink was not told.
+            // The manifest was written, but the sink was not notified.
             self.record(at, end);
         }
         let (older, copies) = (self.rng.random_ratio(1, 4), self.rng.random_ratio(1, 4));
@@ -227,7 +228,7 @@ impl World {
         Ok(())
     }
 
-    /// The newest disk is broken, and the site goes on from a copy that was taken earlier, maybe not for the first time.
+    /// The newest disk fails, and the site resumes from an earlier copy, possibly not for the first time.
     fn put_back_image(&mut self) -> Checked {
         let Some(image) = &self.image else { return Ok(()) };
         let mut site = image.image();
@@ -237,7 +238,7 @@ impl World {
         if self.bug == Bug::ForgetsGivenUp { self.crash_above() } else { Ok(()) }
     }
 
-    /// The site begins anew; the old disk runs on. Without a generation it would be as good as the new one.
+    /// The site starts from scratch while the old disk keeps running. Without generations the two would be indistinguishable.
     fn new_disk(&mut self) {
         if self.sites.last().is_none_or(|site| site.generation == 0) {
             return;
@@ -251,7 +252,7 @@ impl World {
         if self.sites[at].link.is_some() {
             return Ok(());
         }
-        // The job fails and starts again, when the place above has noticed that the last connection is gone.
+        // The job fails and restarts once the parent has noticed that the last connection is lost.
         if at + 1 == self.sites.len() && std::mem::take(&mut self.sites[at].fenced) {
             (1..=self.sessions).for_each(|session| drop(self.receiver.step(receiver::Event::Lost { session })));
             let (site, chance) = (&mut self.sites[at], self.rng.random());
@@ -292,7 +293,7 @@ impl World {
                         let end = *site.ends.iter().find(|end| **end > next).expect("a chunk with this record");
                         let first = *site.ends.iter().rev().find(|end| **end <= next).expect("it begins somewhere");
                         let rows = &site.rows[first as usize..end as usize];
-                        // A number means one row, as long as the history of the log is the same.
+                        // A record number identifies one row, as long as the history of the log is the same.
                         for (record, row) in (first..).zip(rows) {
                             let Some(start) = site.start_of(record) else { continue };
                             let before = self.sent.insert((start, record), *row);
@@ -321,7 +322,7 @@ impl World {
 
     // The network.
 
-    /// One message in either direction.
+    /// Delivers one message in either direction.
     fn carry(&mut self, at: usize) -> Checked {
         let (loses, repeats) = (self.one_in(60), self.one_in(60));
         let up = self.rng.random_bool(0.5);
@@ -391,13 +392,13 @@ impl World {
         Ok(())
     }
 
-    // Above.
+    // The parent.
 
     fn read(&mut self) -> Checked {
         let Some((chunk, from, action)) = self.receiver.take("a") else { return Ok(()) };
         if self.one_in(30) {
             let (lost, counted) = (self.state.lost.clone(), self.lost);
-            // The table cannot take these rows. Their site may say Hello before that is known.
+            // The table rejects these rows. Their site may send a Hello before that is known.
             self.answer(vec![action])?;
             if self.one_in(2) {
                 let last = self.sites.len() - 1;
@@ -460,11 +461,11 @@ impl World {
 
     fn crash_above(&mut self) -> Checked {
         self.incarnation += 1;
-        // A job that goes back to before it met a site cannot tell what the site has dropped since.
+        // A job that restores a checkpoint from before it knew a site cannot determine what the site has dropped since.
         let knows = !self.drops || self.kept.front().is_some_and(|kept| kept.cursors.contains_key("a"));
         if self.rng.random_ratio(1, 3) && self.kept.len() > 1 && knows {
             self.kept.pop_back();
-            // Going back by hand also goes back to the disk that was accepted then.
+            // Restoring an older checkpoint manually also reverts to the disk that was accepted then.
             self.accepted = 0;
         }
         self.state = self.kept.back().cloned().unwrap_or_default();
@@ -478,7 +479,7 @@ impl World {
         self.check_rows()
     }
 
-    /// Without faults everything arrives, and is deleted below.
+    /// Without faults, every row must arrive and be deleted at the site.
     fn settle(&mut self) -> Checked {
         self.faults = false;
         let last = self.sites.len() - 1;
@@ -515,7 +516,7 @@ fn run(seed: u64, bug: Bug) -> Result<World, String> {
     Ok(world)
 }
 
-/// More than usual with EF_BRIDGE_SEEDS.
+/// The seeds to run. `EF_BRIDGE_SEEDS` sets their number.
 fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("EF_BRIDGE_SEEDS").map_or(200, |count| count.parse().expect("EF_BRIDGE_SEEDS is a number"))
 }

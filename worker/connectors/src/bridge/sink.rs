@@ -1,5 +1,5 @@
-//! The lower end as a transactional sink: rows are written to the log at once, a checkpoint syncs them, and when it is
-//! complete, the sender may send them.
+//! The sending end of a bridge as a transactional sink: rows are written to the log at once, a checkpoint syncs them,
+//! and they may be sent when that checkpoint is complete.
 
 use super::bridges::Above;
 use super::columns::ROWS_MAX;
@@ -37,20 +37,20 @@ use std::thread::JoinHandle;
 
 const VERSION: u32 = 1;
 
-/// Interval at which the free space is measured for the counters.
+/// Interval at which the free space is measured for the metrics.
 const LOOK_MS: u64 = 1000;
 
 /// After this time without a shortage the next one is logged again.
 const QUIET_MS: u64 = 60_000;
 
-/// The state in a checkpoint. The identity is needed if the job continues on a machine without the log.
+/// The sink's checkpointed state. The identity is needed if the job resumes on a machine without the log.
 #[derive(Debug, Serialize, Deserialize)]
 struct Position {
     version: u32,
     log: u64,
     end: u64,
     identity: Identity,
-    /// The records that the parent site had, and since when the oldest other row has waited.
+    /// The end of the records that the parent site had acknowledged, and since when the oldest other row has waited.
     #[serde(default)]
     released: u64,
     #[serde(default)]
@@ -72,7 +72,7 @@ enum Ended {
 pub struct BridgeSink {
     /// The table's name, for messages.
     name: String,
-    /// The directory of log and identity.
+    /// The directory of the log and the identity file.
     directory: PathBuf,
     /// The sink belongs to the site's part of a job.
     is_part: bool,
@@ -86,17 +86,17 @@ pub struct BridgeSink {
     /// The ends of unfinished checkpoints in the log.
     prepared: VecDeque<(Epoch, u64)>,
     ended: Ended,
-    /// The present event time, and the last one in the log.
+    /// The current event time, and the last one written to the log.
     time: Time,
     sealed: Time,
     bytes: u64,
     waiting_above: Waiting,
     rate: Rate,
-    /// None: the job waits when there is no space.
+    /// Counts dropped rows. None: the job waits when there is no space.
     dropped: Option<Dropped>,
     limit_bytes: u64,
     room: Room,
-    /// Size of the log, as it was reported to `room`.
+    /// Size of the log, as last reported to the disk budget.
     held_bytes: u64,
     /// Free space for waiting rows at the last measurement.
     free_bytes: u64,
@@ -105,7 +105,7 @@ pub struct BridgeSink {
     fresh_bytes_max: u64,
     /// A checkpoint was requested, and its barrier has not arrived.
     asked: bool,
-    /// When there was last no space.
+    /// When space last ran out.
     short_ms: Option<u64>,
     /// New rows belong to an unfinished checkpoint.
     at_barrier: bool,
@@ -122,8 +122,8 @@ impl BridgeSink {
         let name = format!("table \"{}\": stream '{}' of site '{}'", place.table, options.stream, options.site);
         let Some(directory) = &place.durable else {
             return Err(Error::invalid(format!(
-                "{name}: its rows wait on the disk until they are above, and this process keeps nothing; start it with a \
-                 --state-dir in a directory"
+                "{name}: its rows wait on the disk until the parent site has them, but this process has no \
+                 durable storage; start it with a --state-dir in a directory"
             )));
         };
         let position = restore.blobs.iter().find(|blob| !blob.is_empty());
@@ -139,28 +139,26 @@ impl BridgeSink {
         if let Some(own) = &own {
             own.check(options).map_err(|error| Error::new(error.code, format!("{name}: {error}")))?;
         }
-        // The savepoint of another site's job: its rows stay with that site.
+        // Ignore the position in a savepoint of another site's job: its rows stay with that site.
         let position = position.filter(|position| own.is_some() || position.identity.check(options).is_ok());
         let above = match options.address.as_str() {
             "" => place.bridges.up().filter(|above| !above.urls.is_empty()).cloned(),
             address => Some(Above::at(address)),
         };
         let above = above.ok_or_else(|| {
-            Error::invalid(format!(
-                "{name}: this process has no coordinator of its own through which its rows could go"
-            ))
+            Error::invalid(format!("{name}: this process has no coordinator of its own through which to send its rows"))
         })?;
         let adopted = position.as_ref().map(|position| heritage::adopt(&log, position.log)).transpose()?;
         if let Some(Adopted::InUse(job)) = &adopted {
             let what =
-                format!("{name}: the savepoint goes on with the log of job `{job}`, which still runs: stop it first");
+                format!("{name}: the savepoint continues the log of job `{job}`, which still runs: stop it first");
             return Err(Error::new(Code::Conflict, what));
         }
         let (known, end) = position.as_ref().map_or((None, 0), |position| (Some(position.log), position.end));
         let (released, since_ms) = position.as_ref().map_or((0, 0), |position| (position.released, position.since_ms));
         let released = released.min(end);
-        // The job ran on another machine since it was last here, and its log continued there. Even a start at the same
-        // record is a different one.
+        // Detects that the job ran on another machine since it last ran here, and continued its log there. Even a start
+        // at the same record counts as a different start.
         let went_on = |own: &Identity, position: &Position| {
             let there = &position.identity;
             there.check(options).is_ok() && there.starts.last().is_some_and(|last| !own.starts.contains(last))
@@ -173,7 +171,7 @@ impl BridgeSink {
         let size = Size { limit: options.log_bytes, file_bytes: place.room.file_bytes(options.log_bytes) };
         let journal = go_back(&name, &log, size, known, end)?;
         begin(&mut identity.starts, chance(), end);
-        // Saved before record numbers are used again.
+        // The identity must be durable before record numbers are reused.
         identity.write(directory)?;
         let sender = Sender::new(&options.stream, &options.site, identity.generation, identity.starts.clone(), end);
         let dropped = Dropped::read(directory, end)?;
@@ -231,7 +229,7 @@ impl BridgeSink {
         })
     }
 
-    /// Writes waiting rows to the log, in chunks that are large compared with their heads.
+    /// Writes buffered rows to the log, in chunks that are large compared with their headers.
     fn flush(&mut self) -> Result<()> {
         let Some(first) = self.waiting.first() else { return Ok(()) };
         let rows = concat_batches(first.schema_ref(), &self.waiting).internal(|| "rows for a log".into())?;
@@ -263,7 +261,7 @@ impl BridgeSink {
 
     /// Deletes the oldest file of the log, although the parent site does not have its rows.
     fn drop_oldest(&mut self) -> Result<()> {
-        // The last durable file is kept, because it has the current record number.
+        // The last durable file is retained, because it has the current record number.
         self.journal.sync().unavailable(|| format!("{}: its log", self.name))?;
         let (first, released) = (self.journal.first(), self.progress.released());
         let end = self.journal.old(self.progress.committed());
@@ -276,7 +274,7 @@ impl BridgeSink {
         // Logged each time the number has doubled, not for each file.
         if dropped.rows >= (2 * before).max(1) {
             tracing::warn!(
-                "{}: there is no room; its oldest rows are deleted unsent, {} so far",
+                "{}: there is no free space; its oldest rows are deleted unsent, {} so far",
                 self.name,
                 dropped.rows
             );
@@ -299,7 +297,7 @@ impl BridgeSink {
         self.shortage.meets(kind, what.as_str());
         let before = self.short_ms.replace(self.now_ms);
         if before.is_none_or(|before_ms| self.now_ms.abs_diff(before_ms) > QUIET_MS) {
-            tracing::warn!("{}: {what}; the job waits until there is room", self.name);
+            tracing::warn!("{}: {what}; the job waits until there is free space", self.name);
         }
     }
 
@@ -308,7 +306,7 @@ impl BridgeSink {
         if body.len() as u64 > CHUNK_BYTES_MAX {
             let (rows, most) = (if count == 1 { "a row" } else { "some rows" }, CHUNK_BYTES_MAX >> 20);
             return Err(Error::invalid(format!(
-                "{}: {rows} of {} bytes; at most {most} MiB travel",
+                "{}: {rows} of {} bytes; at most {most} MiB can be sent",
                 self.name,
                 body.len()
             )));
@@ -324,7 +322,7 @@ impl BridgeSink {
                 match self.journal.write(&chunk) {
                     Written::Ok => break,
                     Written::Full => Lack::Log,
-                    // The error loses nothing that was written before.
+                    // The failed write has not damaged any earlier record.
                     Written::Failed(error)
                         if error.kind() == ErrorKind::StorageFull && self.journal.next() == first =>
                     {
@@ -341,7 +339,7 @@ impl BridgeSink {
             match self.remedy(lack, bytes, released) {
                 Remedy::DropOldest => self.drop_oldest()?,
                 Remedy::TakeKept => {
-                    // So that a failed write loses nothing that was written before.
+                    // Sync first, so that a failed write loses no earlier record.
                     self.journal.sync().unavailable(|| format!("{}: its log", self.name))?;
                     takes_kept = true;
                 }
@@ -370,7 +368,7 @@ impl BridgeSink {
     }
 
     fn floor(&mut self, released: u64) {
-        // A file that could not be deleted is tried again with the next floor.
+        // Deleting a file that failed is retried on the next call.
         if let Err(error) = self.journal.floor(released) {
             tracing::warn!("{}: a file of its log cannot be deleted: {error}", self.name);
         }
@@ -381,7 +379,7 @@ impl BridgeSink {
 }
 
 impl BridgeSink {
-    /// No job will continue the log. If the job has finished, its rows are kept until they are sent; if it was
+    /// Cleans up when no job will continue the log. If the job has finished, unsent rows are retained; if it was
     /// cancelled, they are deleted.
     fn clear(&self) {
         let (rows, ..) = self.waiting_above.since(self.progress.released(), self.journal.next());
@@ -417,7 +415,7 @@ impl Sink for BridgeSink {
     }
 
     fn on_watermark(&mut self, watermark: i64) {
-        // The end of the rows already tells the parent site that event time has ended.
+        // The end-of-input record already signals to the parent site that event time has ended.
         if watermark < END_OF_TIME {
             self.time = Time { watermark: Some(watermark), idle: false };
         }
@@ -453,8 +451,8 @@ impl Sink for BridgeSink {
         Ok(())
     }
 
-    /// Rows are published when they can be sent. After the last rows the job is not started again, so they have to
-    /// arrive first.
+    /// Rows count as published when they may be sent. After its last rows the job is not started again, so then they
+    /// must reach the parent site first.
     fn published(&mut self) -> Result<Published> {
         self.progress.check()?;
         self.floor(self.progress.released());
@@ -478,7 +476,7 @@ impl Sink for BridgeSink {
         if self.now_ms.abs_diff(self.looked_ms) >= LOOK_MS {
             self.looked_ms = self.now_ms;
             self.free_bytes = self.room.left(Need::Uplink, self.held_bytes);
-            // Frees space for others as well, while no row arrives.
+            // Also free space while no row arrives, because other users of the disk need it.
             while self.free_bytes == 0 && self.remedy(Lack::Share, 0, self.progress.released()) == Remedy::DropOldest {
                 self.drop_oldest()?;
                 self.free_bytes = self.room.left(Need::Uplink, self.held_bytes);
@@ -498,8 +496,8 @@ impl Sink for BridgeSink {
         self.fresh_bytes > self.fresh_bytes_max && !std::mem::replace(&mut self.asked, true)
     }
 
-    /// If the task waits because of this method, and not in `write`, checkpoints continue: they let rows be sent or
-    /// deleted, and other sinks publish.
+    /// If the task waits because of this method, and not in `write`, checkpoints continue. They allow rows to be sent
+    /// or deleted, and other sinks to publish.
     fn lacks_room(&mut self) -> Result<bool> {
         let next_bytes = (self.waiting_bytes + CHUNK_BYTES / 2) as u64;
         loop {
@@ -522,7 +520,7 @@ impl Sink for BridgeSink {
                     self.floor(released);
                     return Ok(true);
                 }
-                // Until a checkpoint is requested.
+                // Wait only once enough was written to request a checkpoint.
                 Remedy::TakeKept | Remedy::Fail => self.fresh_bytes > self.fresh_bytes_max,
             };
             if !waits {

@@ -1,5 +1,6 @@
-//! The upper end as a replayable source: one lane for each site, whose rows come in the order of its log. Its position holds the
-//! cursor and the watermark of each. Where the table declares no WATERMARK, event time is what the sites say.
+//! The receiving end of a bridge as a replayable source: one partition for each site, whose rows arrive in log order.
+//! Its position holds the cursor and the watermark of each site. If the table declares no WATERMARK, the sites'
+//! watermarks are used.
 
 use super::bridges::Registration;
 use super::lanes::{Kept, Lanes, Link};
@@ -35,7 +36,7 @@ struct Position {
     /// Sites that event time waits for, and that have never connected. None: an older version did not save them.
     #[serde(default)]
     unmet: Option<BTreeMap<String, Kept>>,
-    /// Until when event time waits for sites that are being started, if the job had just begun.
+    /// Until when event time waits for sites that are still starting, if the job had only just started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     settled_ms: Option<i64>,
 }
@@ -53,16 +54,16 @@ pub struct BridgeSource {
     stream: String,
     rows: Unpacker,
     lanes: Lanes,
-    /// The site that was read last: among sites that are equally far behind the next one has its turn.
+    /// The site that was read last. Sites with the same watermark are read round-robin after it.
     last: String,
     notes: Vec<Note>,
-    /// The counters of the job's other inputs.
+    /// The metrics of the job's other inputs.
     others: Vec<Arc<OperatorMetrics>>,
     clock: Clock,
     /// A checkpoint was requested.
     asked: bool,
     hub: Shared,
-    /// One of the two is set.
+    /// Either the source's own listener or its registration with the shared service.
     _entrance: (Option<Listener>, Option<Registration>),
 }
 
@@ -80,7 +81,11 @@ impl BridgeSource {
             check_version("a bridge", position.version, VERSION)?;
             if position.stream != options.stream && options.listen.is_empty() {
                 // The savepoint belongs to another job, whose sites have ended their part.
-                tracing::info!("stream '{}' begins anew: the checkpoint has '{}'", options.stream, position.stream);
+                tracing::info!(
+                    "stream '{}' starts from scratch: the checkpoint has '{}'",
+                    options.stream,
+                    position.stream
+                );
                 continue;
             }
             if position.stream != options.stream {
@@ -125,7 +130,7 @@ impl BridgeSource {
         })
     }
 
-    /// Opens lanes for sites that have connected for the first time.
+    /// Opens partitions for sites that have connected for the first time.
     fn meet(&mut self, receiver: &Receiver) {
         for (site, _) in receiver.cursors() {
             if !self.lanes.knows(site) {
@@ -146,7 +151,7 @@ impl BridgeSource {
         serde_json::to_vec(&position).internal(|| "position of a bridge".into())
     }
 
-    /// The event time of the job's other inputs, as far as the furthest has advanced.
+    /// The highest watermark of the job's other inputs.
     fn others_ms(&self) -> Option<i64> {
         let reached = self.others.iter().map(|input| input.watermark_ms.load(Ordering::Relaxed));
         reached.filter(|reached| !matches!(*reached, i64::MIN | END_OF_TIME)).max()

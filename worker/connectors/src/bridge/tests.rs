@@ -1,4 +1,4 @@
-//! Both ends in one process, joined by a real connection.
+//! Tests with both ends of a bridge in one process, joined by a real connection.
 
 mod room;
 mod traps;
@@ -40,22 +40,22 @@ fn rows(numbers: impl IntoIterator<Item = i64>) -> RecordBatch {
 /// `'offline.max-hold'`.
 const HOLD_MS: i64 = 60_000;
 
-/// How the ends find each other.
+/// How the two ends of the bridge find each other.
 struct At {
     address: String,
     bridges: Bridges,
-    /// The port stays ours, or the service runs, as long as this lives.
+    /// Keeps the port reserved, or the service running, until dropped.
     _kept: (Option<Nobody>, Option<Runtime>),
 }
 
 impl At {
-    /// The source listens at an address, which the sink knows.
+    /// The source listens on an address that the sink knows.
     fn port() -> At {
         let port = Nobody::here();
         At { address: port.address.to_string(), bridges: Bridges::default(), _kept: (Some(port), None) }
     }
 
-    /// Both are in one process, whose service takes the place of a coordinator.
+    /// Both ends are in one process, whose service stands in for a coordinator.
     fn service() -> At {
         let (client, server) = ef_tls::inside();
         let bridges = Bridges::new(Some((Way::Inside(client), vec!["http://coordinator".into()])));
@@ -66,7 +66,7 @@ impl At {
     }
 }
 
-/// `restored`: a checkpoint's epoch and what the sink has kept in it.
+/// Opens the sink. `restored`: a checkpoint's epoch and the sink's state in it.
 fn below(at: &At, directory: &Path, restored: Option<(u64, &[u8])>) -> Result<BridgeSink> {
     of_site("a", &schema(), at, directory, restored)
 }
@@ -107,7 +107,7 @@ fn open(
     BridgeSink::open(options, schema, &place, &SinkRestore { blobs: &blobs, permit, files: vec![] })
 }
 
-/// Writes rows that are a checkpoint by themselves.
+/// Writes rows and completes a checkpoint for them.
 fn write(sink: &mut BridgeSink, epoch: u64, numbers: std::ops::Range<i64>) -> Vec<u8> {
     sink.write(&rows(numbers)).expect("there is room");
     complete(sink, epoch)
@@ -128,7 +128,7 @@ struct Above {
     notes: Vec<Note>,
     opened: usize,
     closed: bool,
-    /// Where the lanes are, as their task says.
+    /// The watermark of each partition, as the task would pass it.
     watermarks: Vec<i64>,
     clock: Arc<AtomicI64>,
 }
@@ -166,7 +166,7 @@ impl Above {
         Above { source, epoch: 0, rows, times, notes, opened: 0, closed: false, watermarks, clock }
     }
 
-    /// A completed checkpoint.
+    /// Takes and completes a checkpoint.
     fn checkpoint(&mut self) -> Vec<u8> {
         self.epoch += 1;
         let position = self.source.snapshot(Epoch(self.epoch)).expect("a position");
@@ -174,7 +174,7 @@ impl Above {
         position
     }
 
-    /// Reads until this holds, with a checkpoint whenever there is nothing to read.
+    /// Reads until `until` holds, with a checkpoint whenever there is nothing to read.
     fn read(&mut self, mut until: impl FnMut(&Above) -> bool) -> Result<()> {
         for _ in 0..30_000 {
             if until(self) {
@@ -209,14 +209,14 @@ impl Above {
 }
 
 #[test]
-fn rows_arrive_once_their_checkpoint_is_complete_whichever_end_goes_back() {
+fn committed_rows_arrive_once_whichever_end_restores() {
     let (at, directory) = (At::port(), tempfile::tempdir().expect("a temporary directory"));
     let mut sink = below(&at, directory.path(), None).expect("it opens");
     let mut above = Above::open(&at, BridgeGap::Fail, &[]);
     let blob = write(&mut sink, 1, 0..5);
     above.read(|above| above.rows.len() == 5).expect("they come");
     let position = above.checkpoint();
-    // A checkpoint that never completes, and rows of none.
+    // A checkpoint that never completes, and rows outside any checkpoint.
     sink.write(&rows(5..8)).expect("there is room");
     sink.prepare(Epoch(2)).expect("it is synced");
     sink.write(&rows(8..9)).expect("there is room");
@@ -226,7 +226,7 @@ fn rows_arrive_once_their_checkpoint_is_complete_whichever_end_goes_back() {
     above.read(|above| above.rows.len() == 10).expect("they come");
     assert_eq!(above.rows, (0..5).chain(100..105).collect::<Vec<_>>());
 
-    // The job above starts from before the last rows.
+    // The parent's job restores a checkpoint from before the last rows.
     drop(above);
     let mut above = Above::open(&at, BridgeGap::Fail, &[position]);
     write(&mut sink, 4, 105..107);
@@ -252,14 +252,14 @@ fn job_that_moves_to_another_machine_and_back_loses_nothing_that_was_read() {
         let first = above.rows.len();
         write(&mut sink, epoch, first as i64..first as i64 + 5);
         above.read(|above| above.rows.len() == first + 5).expect("they come");
-        // One that knows what the place above has said.
+        // Take a checkpoint that includes the parent site's answer.
         restored = Some((epoch + 1, complete(&mut sink, epoch + 1)));
     }
     assert_eq!(above.rows, (0..15).collect::<Vec<_>>());
 }
 
 #[test]
-fn rows_that_a_lost_disk_had_are_missed() {
+fn rows_on_a_lost_disk_are_reported_missing() {
     for on_gap in [BridgeGap::Fail, BridgeGap::Continue] {
         let (at, directory) = (At::port(), tempfile::tempdir().expect("a temporary directory"));
         let [old, new] = ["old/1", "new/1"].map(|place| directory.path().join(place));
@@ -309,7 +309,7 @@ fn job_that_starts_from_a_savepoint_sends_what_the_old_one_has_left() {
     assert_eq!(above.rows, (5..10).collect::<Vec<_>>());
 }
 
-/// Numbers whose steps do not repeat either (the finalizer of SplitMix64).
+/// Numbers that do not compress, not even as deltas (the finalizer of SplitMix64).
 fn incompressible(at: i64) -> i64 {
     let mixed = (at as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -318,7 +318,7 @@ fn incompressible(at: i64) -> i64 {
 }
 
 #[test]
-fn full_log_goes_on_without_its_oldest_rows_and_both_ends_count_them() {
+fn full_log_drops_its_oldest_rows_and_both_ends_count_them() {
     const ROWS: i64 = 20_000;
     let (at, directory) = (At::port(), tempfile::tempdir().expect("a temporary directory"));
     let options = connector::BridgeSink { drops_oldest: true, ..options("a", &at.address) };
@@ -330,7 +330,7 @@ fn full_log_goes_on_without_its_oldest_rows_and_both_ends_count_them() {
             sink.write(&rows((written..written + ROWS).map(incompressible))).expect("there is always room");
             written += ROWS;
             complete(sink, epoch - 1);
-            // A record that is no row.
+            // A record that is not a row.
             sink.on_watermark(epoch as i64);
             let blob = complete(sink, epoch);
             if written == 40 * ROWS {
@@ -350,7 +350,7 @@ fn full_log_goes_on_without_its_oldest_rows_and_both_ends_count_them() {
     above.read(|above| above.rows.len() as i64 == 40 * ROWS - dropped).expect("the newest come");
     assert_eq!(counted(&above.source)[Counter::LostRows] as i64, dropped);
     assert_eq!(above.rows.last(), Some(&incompressible(40 * ROWS - 1)));
-    // While it sends, and nothing is acknowledged.
+    // The log overflows while the site is sending and nothing is acknowledged.
     let seen = above.rows.len() as i64;
     fill(&mut sink, 40);
     let all = |above: &Above| {
@@ -360,7 +360,7 @@ fn full_log_goes_on_without_its_oldest_rows_and_both_ends_count_them() {
 }
 
 #[test]
-fn log_without_room_between_two_checkpoints_and_one_without_a_disk_are_refused() {
+fn log_too_small_for_a_checkpoint_or_without_a_disk_is_refused() {
     let (at, directory) = (At::port(), tempfile::tempdir().expect("a temporary directory"));
     let mut sink = below(&at, directory.path(), None).expect("it opens");
     let error = (0..100).find_map(|piece| {
@@ -397,7 +397,7 @@ fn ends_without_an_address_meet_through_the_process_and_event_time_crosses() {
     above.read(|_| waits(&mut sink).rows == 0).expect("both checkpoints have them");
     let position = above.checkpoint();
 
-    // The next start of the job, while the last one is still there.
+    // The job starts again while its previous deployment still exists.
     let mut next = Above::open(&at, BridgeGap::Fail, &[position]);
     sink.on_idle();
     write(&mut sink, 4, 5..7);
@@ -432,7 +432,7 @@ fn rows_that_do_not_fit_wait_at_their_site_and_hold_up_no_other() {
     above.read(|above| above.rows == [0, 1, 2, 3, 4]).expect("they come");
     let position = above.checkpoint();
     drop(above);
-    // A table that takes anything.
+    // A table that accepts any rows.
     let mut above = Above::with(&at, BridgeGap::Fail, &[position], column("other", DataType::Int64, true));
     above.read(|above| above.rows.len() == 3).expect("none is lost");
 }
@@ -455,7 +455,7 @@ fn job_that_fails_again_and_again_does_not_make_its_history_longer() {
 }
 
 #[test]
-fn log_of_a_job_that_is_over_goes_unless_rows_of_its_end_wait() {
+fn log_of_an_ended_job_is_deleted_unless_final_rows_wait() {
     let (at, root) = (At::port(), tempfile::tempdir().expect("a temporary directory"));
     for (job, is_last, has_ended, remains) in
         [("restarted", false, false, true), ("cancelled", true, false, false), ("finished", true, true, true)]
@@ -474,7 +474,7 @@ fn log_of_a_job_that_is_over_goes_unless_rows_of_its_end_wait() {
     }
 }
 
-/// Two sites, and a place above that has read both to event time 100.
+/// Sets up two sites, and a parent that has read both up to event time 100.
 fn two_sites(at: &At, root: &Path) -> (BridgeSink, BridgeSink, Above) {
     let [mut a, mut b] = ["a", "b"].map(|site| of_site(site, &schema(), at, &root.join(site), None).expect("it opens"));
     for sink in [&mut a, &mut b] {
@@ -487,7 +487,7 @@ fn two_sites(at: &At, root: &Path) -> (BridgeSink, BridgeSink, Above) {
 }
 
 #[test]
-fn site_that_is_away_for_too_long_holds_back_nobody_until_it_is_back() {
+fn site_offline_for_too_long_stops_holding_back_event_time() {
     let (at, root) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
     let (a, mut b, mut above) = two_sites(&at, root.path());
     drop(a);
@@ -500,12 +500,12 @@ fn site_that_is_away_for_too_long_holds_back_nobody_until_it_is_back() {
     };
     wait(&mut above, HOLD_MS / 2);
     assert_eq!(above.times.last(), Some(&Some(300)), "it is waited for");
-    // The wait goes on where it was.
+    // The waiting time continues from its checkpointed value.
     let position = above.checkpoint();
     drop(above);
     let mut above = Above::open(&at, BridgeGap::Continue, &[position]);
     above.read(|above| above.times == [Some(100), Some(300)]).expect("as it was");
-    // The wait counts while the other one is connected.
+    // The waiting time counts while the other site is connected.
     write(&mut b, 3, 2..3);
     above.read(|above| above.rows == [2]).expect("it is");
     wait(&mut above, HOLD_MS * 2 / 3);
@@ -514,7 +514,7 @@ fn site_that_is_away_for_too_long_holds_back_nobody_until_it_is_back() {
     assert!(above.source.absent().iter().any(|absence| absence.site == "a" && absence.let_go));
     let position = above.checkpoint();
     drop(above);
-    // It comes back with rows of two checkpoints.
+    // The site reconnects with rows of two checkpoints.
     let mut a = of_site("a", &schema(), &at, &root.path().join("a"), None).expect("it goes on");
     for (epoch, watermark) in [(2, 200), (3, 250)] {
         a.on_watermark(watermark);
@@ -536,10 +536,10 @@ fn site_that_was_cut_off_for_too_long_counts_when_its_backlog_is_read() {
     let mut position: serde_json::Value = serde_json::from_slice(&above.checkpoint()).expect("it reads");
     drop(above);
     position["sites"]["a"]["behind"] = true.into();
-    // As an older version has written it.
+    // The position as an older version wrote it.
     position.as_object_mut().expect("an object").remove("unmet");
     position["sites"]["a"].as_object_mut().expect("an object").remove("lost");
-    // Its job has gone on all the time.
+    // The site's job has kept running the whole time.
     for quarter in 1..=4 {
         a.on_watermark(quarter * hour / 4);
         write(&mut a, quarter as u64 + 1, quarter..quarter + 1);
@@ -594,7 +594,7 @@ fn rows_that_were_gone_are_counted_also_after_the_next_start() {
 }
 
 #[test]
-fn deleted_site_is_waited_for_no_more_and_goes_on_where_it_was_when_it_comes_back() {
+fn deleted_site_is_not_awaited_and_resumes_if_it_returns() {
     let (at, root) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
     let (a, _b, mut above) = two_sites(&at, root.path());
     let before = above.checkpoint();
@@ -605,7 +605,7 @@ fn deleted_site_is_waited_for_no_more_and_goes_on_where_it_was_when_it_comes_bac
     assert!(!above.closed, "it is connected");
     drop(a);
     above.read(|above| tick(above) > 0 && above.closed).expect("it is over");
-    // Also from a checkpoint of before.
+    // The same holds after restoring an earlier checkpoint.
     drop(above);
     let mut above = Above::open(&at, BridgeGap::Continue, &[before]);
     above.read(|above| tick(above) > 0 && above.closed).expect("it is over");

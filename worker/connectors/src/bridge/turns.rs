@@ -1,4 +1,4 @@
-//! Chooses the site that is read next. Pure.
+//! Chooses the site that is read next. No I/O.
 
 use super::lanes::Lanes;
 use super::receiver::Receiver;

@@ -1,5 +1,5 @@
-//! Executes the rules of the lower end: a thread that connects to the parent site, sends committed chunks, and learns
-//! which records can be deleted.
+//! Drives the sender state machine: a thread that connects to the parent site, sends committed chunks, and learns which
+//! records can be deleted.
 
 use super::KEEPALIVE_TIMEOUT;
 use super::bridges::{Above, Share};
@@ -58,11 +58,11 @@ struct State {
 }
 
 impl State {
-    /// Err: the sink must not wait any longer.
+    /// Fails if the sink must stop waiting: the sender has failed, or the task was cancelled.
     fn go_on(&self) -> Result<()> {
         match &self.failed {
             Some(error) => Err(error.clone()),
-            None if self.left => Err(Error::new(Code::Unavailable, "the task leaves")),
+            None if self.left => Err(Error::new(Code::Unavailable, "the task was cancelled")),
             None => Ok(()),
         }
     }
@@ -79,8 +79,8 @@ impl SharedProgress {
         lock(&self.state).failed.clone().map_or(Ok(()), Err)
     }
 
-    /// Waits for space: until more than the records below `released` can be deleted, or for a moment, because space
-    /// may have been freed elsewhere.
+    /// Waits for space: until records after `released` can be deleted too, or for a short time, because space may have
+    /// been freed elsewhere.
     pub fn wait(&self, released: u64) -> Result<()> {
         let waits = |state: &mut State| state.released <= released && !state.left && state.failed.is_none();
         let waited = self.released.wait_timeout_while(lock(&self.state), LOOK, waits);
@@ -91,7 +91,7 @@ impl SharedProgress {
         lock(&self.state).identity.clone()
     }
 
-    /// All records below this number may be sent.
+    /// Allows all records before `end` to be sent.
     pub fn commit(&self, end: u64) {
         lock(&self.state).committed = end;
         self.changed.notify_one();
@@ -101,7 +101,7 @@ impl SharedProgress {
         lock(&self.state).committed
     }
 
-    /// All records below this number can be deleted.
+    /// The position before which all records can be deleted.
     pub fn released(&self) -> u64 {
         lock(&self.state).released
     }
@@ -112,12 +112,12 @@ impl SharedProgress {
         (state.first, state.committed)
     }
 
-    /// The oldest record of the log.
+    /// Sets the oldest record of the log.
     pub fn begins_at(&self, first: u64) {
         lock(&self.state).first = first;
     }
 
-    /// Older records are about to be deleted, even if they were not sent.
+    /// Announces that the records before `first` are about to be deleted, even if they were not sent.
     pub fn drops(&self, first: u64, silent: Vec<Span>) {
         let mut state = lock(&self.state);
         (state.first, state.silent) = (first, silent);
@@ -150,7 +150,7 @@ pub struct Uplink {
     pub server: Reporter,
     pub sender: Sender,
     pub reader: Reader,
-    /// The directory of the identity.
+    /// The directory of the identity file.
     pub directory: PathBuf,
 }
 
@@ -160,13 +160,13 @@ enum Ended {
     ForNow(String),
     /// Every attempt fails until the parent site's job is changed.
     Refused(String),
-    /// A permanent error that needs the user.
+    /// A permanent error that the user must fix.
     Forever(Error),
 }
 
 impl From<Error> for Ended {
     fn from(error: Error) -> Ended {
-        // Damaged files stay damaged.
+        // Retrying does not help with damaged files.
         if error.code == Code::Corrupt {
             return Ended::Forever(error);
         }
@@ -205,7 +205,7 @@ impl Uplink {
             };
             let is_refused = matches!(ended, Ended::Refused(_));
             if is_refused {
-                self.server.meets(ObstacleKind::Server, format!("the place above refuses its rows: {why}"));
+                self.server.meets(ObstacleKind::Server, format!("the parent site refuses its rows: {why}"));
             }
             // Each reason is logged once, until the connection has worked again.
             if (resumed && !is_refused) || told.len() == REASONS {
@@ -243,19 +243,19 @@ impl Uplink {
             None if status.code() == tonic::Code::FailedPrecondition => Ended::Refused(status.message().to_owned()),
             None => Ended::ForNow(status.message().to_owned()),
         };
-        // The rules limit what is sent. Two messages are enough to keep the connection busy.
+        // The state machine limits what is sent. Two messages are enough to keep the connection busy.
         let (up, messages) = mpsc::channel(2);
         let (mut first, mut committed) = self.progress.holds();
-        // The Hello reports how much waits, including rows since the last connection.
+        // The Hello reports the backlog, including rows committed since the last connection.
         let mut actions = VecDeque::from(self.sender.step(Event::Committed(committed)));
         actions.extend(self.sender.step(Event::Connected { first }));
-        // The Hello names the source that answers the call.
+        // Queue the Hello first: it selects the source that answers the call.
         if let Some(Action::Say(hello)) = actions.pop_front_if(|action| matches!(action, Action::Say(_))) {
             up.try_send(self.hello(hello)).internal(|| "a new call".into())?;
         }
         let call = BridgeClient::new(connection).link(ReceiverStream::new(messages)).await;
         let mut answers = call.map_err(refused)?.into_inner();
-        // A chunk that waits for its turn, and its end.
+        // A chunk that waits for the rate limit, and its end position.
         let mut waits: Option<(u64, Vec<u8>)> = None;
         loop {
             while let Some(action) = actions.pop_front() {
@@ -273,7 +273,7 @@ impl Uplink {
                         }
                         match self.reader.chunk(next) {
                             Ok(chunk) => waits = Some((Head::read(&chunk).map_or(next, |head| head.end()), chunk)),
-                            // The record was deleted to make room, which the sender learns next.
+                            // The record was deleted to free space, which the sender learns next.
                             Err(_) if lock(&self.progress.state).first > next => {}
                             Err(error) => return Err(error.into()),
                         }
@@ -297,13 +297,13 @@ impl Uplink {
                         self.progress.released.notify_all();
                     }
                     Action::Gap(next) => {
-                        let what = format!("it wants row {next}, and the log begins behind it; see 'on-gap' there");
+                        let what = format!("it requests row {next}, but the log begins after it; see 'on-gap' there");
                         return Err(Ended::ForNow(what));
                     }
                     Action::Fenced(generation) => {
                         let what = format!(
-                            "{}: another log sends for this site now (generation {generation}). Each job below needs a 'site' of \
-                             its own; what is still in the log here is not sent",
+                            "{}: another log sends for this site now (generation {generation}). Each sending \
+                             job needs a 'site' of its own; what is still in the log here is not sent",
                             self.name
                         );
                         return Err(Ended::Forever(Error::new(Code::Conflict, what)));
@@ -326,7 +326,7 @@ impl Uplink {
                 }
                 answer = answers.message() => match answer.map_err(refused)? {
                     Some(Down { answer: Some(answer) }) => actions.extend(self.sender.step(Event::Answered(answer))),
-                    Some(Down { answer: None }) => return Err(Ended::ForNow("it answers what this version does not know".into())),
+                    Some(Down { answer: None }) => return Err(Ended::ForNow("it has sent an answer that this version does not know".into())),
                     None => return Err(Ended::ForNow("it has ended the connection".into())),
                 },
                 () = self.progress.changed.notified() => {}

@@ -1,7 +1,7 @@
-//! How much of a site's log waits for the parent site, and since when. Pure.
+//! Tracks how much of a site's log waits for the parent site, and since when. No I/O.
 //!
-//! Moments of the log's past are kept in a short list. When it is full, every second one is dropped, and each later
-//! one covers twice as many chunks. So the result is exact as long as little waits, and never too low.
+//! Samples of the log's past are kept in a short list. When the list is full, every second sample is dropped, and each
+//! later sample covers twice as many chunks. So the result is exact while the backlog is small, and never too low.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ const MOMENTS: usize = 1024;
 #[derive(Clone, Copy, Debug)]
 struct Moment {
     at_ms: u64,
-    /// The first record that was written at this moment, and the rows and bytes before it.
+    /// The first record that was written at this time, and the rows and bytes before it.
     first: u64,
     rows: u64,
     bytes: u64,
@@ -19,7 +19,7 @@ struct Moment {
 #[derive(Debug, Default)]
 pub struct Waiting {
     moments: VecDeque<Moment>,
-    /// A moment covers two to the power of this many chunks, and the last one has this many so far.
+    /// Each sample covers 2^`doubled` chunks; the last sample has `chunks` so far.
     doubled: u32,
     chunks: u64,
     rows: u64,
@@ -27,7 +27,7 @@ pub struct Waiting {
 }
 
 impl Waiting {
-    /// A chunk was written to the log.
+    /// Records that a chunk was written to the log.
     pub fn written(&mut self, first: u64, rows: u64, bytes: u64, at_ms: u64) {
         if self.chunks == 0 {
             if self.moments.len() == MOMENTS {
@@ -44,7 +44,7 @@ impl Waiting {
         (self.rows, self.bytes) = (self.rows + rows, self.bytes + bytes);
     }
 
-    /// Records below `next` no longer wait.
+    /// Removes the records before `next` from the backlog.
     pub fn released(&mut self, next: u64) {
         while self.moments.get(1).is_some_and(|second| second.first <= next) {
             self.moments.pop_front();

@@ -1,5 +1,5 @@
-//! When rows are sent: as soon as a parcel is full, the oldest row has waited long enough, or a barrier comes. A barrier
-//! waits until the server has taken them all.
+//! A sink that buffers rows and sends them when a payload is full, the oldest row has waited long enough, or a barrier
+//! arrives. A barrier waits until the server has accepted all rows.
 
 use super::{Outbox, Parcel};
 use crate::error::Result;
@@ -8,23 +8,23 @@ use arrow_array::RecordBatch;
 use ef_proto::ids::Epoch;
 use std::time::Duration;
 
-/// Makes parcels of rows.
+/// Buffers rows and builds payloads from them.
 pub(crate) trait Gather: Send {
     type Parcel: Parcel;
 
-    /// Takes the rows of a batch. `send` gets each parcel that is full.
+    /// Adds the rows of a batch. `send` is called with each payload that is full.
     fn write(&mut self, batch: &RecordBatch, send: &mut dyn FnMut(Self::Parcel) -> Result<()>) -> Result<()>;
 
-    /// Bytes of the rows that wait; None: none does.
+    /// Bytes of the buffered rows; None: the buffer is empty.
     fn waiting(&self) -> Option<usize>;
 
-    /// The rows that wait.
+    /// Takes the buffered rows as a payload.
     fn take(&mut self) -> Option<Self::Parcel>;
 
-    /// A barrier, in front of which all rows have been taken.
+    /// Called at a barrier, after all buffered rows were taken.
     fn barrier(&mut self, _epoch: Epoch) {}
 
-    /// Rows that the server cannot hold, and that the table leaves out.
+    /// Number of rows that were dropped because the server cannot store them.
     fn rows_dropped(&self) -> u64 {
         0
     }
@@ -33,10 +33,10 @@ pub(crate) trait Gather: Send {
 pub(crate) struct BatchSink<G: Gather> {
     pub gather: G,
     pub outbox: Outbox<G::Parcel>,
-    /// 0: rows are not sent because they have waited.
+    /// Flush interval. 0: rows are not flushed by time.
     interval_ms: u64,
     now_ms: i64,
-    /// Since when the oldest row waits.
+    /// When the oldest buffered row arrived.
     since_ms: Option<i64>,
     bytes_written: u64,
 }
@@ -46,7 +46,7 @@ impl<G: Gather> BatchSink<G> {
         BatchSink { gather, outbox, interval_ms, now_ms: place.now_ms, since_ms: None, bytes_written: 0 }
     }
 
-    /// Waits for room in the queue.
+    /// Queues a payload, blocking while the queue is full.
     pub fn send(&mut self, parcel: G::Parcel) -> Result<()> {
         self.bytes_written += parcel.bytes() as u64;
         self.outbox.push(parcel)
@@ -83,7 +83,7 @@ impl<G: Gather> Sink for BatchSink<G> {
         Ok(Vec::new())
     }
 
-    /// Never waits: rows for which the queue has no room are sent at a later tick.
+    /// Never blocks: if the queue is full, the rows are sent at a later tick.
     fn on_clock(&mut self, now_ms: i64) -> Result<()> {
         self.now_ms = now_ms;
         let waited = self.since_ms.is_some_and(|since| now_ms - since >= self.interval_ms as i64);

@@ -1,13 +1,13 @@
-//! From a sink's subtask to a server that may be slow or away: parcels of rows wait in a queue that is bounded in bytes,
-//! and a thread of their own delivers them one after the other, each until it is delivered.
+//! Delivery from a sink's subtask to a server that may be slow or unreachable. Payloads of rows wait in a queue that is
+//! bounded in bytes, and a dedicated thread sends them one by one, retrying each until it is delivered.
 //!
-//! The order is kept: one parcel is under way at a time. While the server is away the queue fills, then the task waits
-//! (back-pressure), and a checkpoint waits with it; the checkpoint's timeout decides how long that may last. A task that
-//! is told to leave stops waiting at once.
+//! Order is preserved: one payload is in flight at a time. While the server is unreachable the queue fills, then the
+//! task blocks (back-pressure), and so does a checkpoint; the checkpoint's timeout decides how long that may last. A
+//! cancelled task stops waiting at once.
 //!
-//! A sink is a [`BatchSink`], which decides when rows are sent. A sink of a web service needs three things of its own:
-//! an encoder of rows ([`Encode`]), the body of a request and a judgement of the answer ([`Service`](web::Service)). What
-//! the options of its table have in common with others is in `options`, which the planner uses too.
+//! A sink is a [`BatchSink`], which decides when rows are sent. A sink for a web service supplies three things: a row
+//! encoder ([`Encode`]), the body of a request, and the interpretation of the response ([`Service`](web::Service)). The
+//! table options that such sinks share are in `options`, which the planner uses too.
 
 #[cfg(any(feature = "redis", feature = "http"))]
 mod batch;
@@ -34,40 +34,40 @@ pub(super) use rows::{Encode, Rows};
 #[cfg(any(feature = "redis", feature = "http"))]
 use crate::error::Error;
 
-/// What is delivered as a whole. The default parcel is empty: it only makes the connection.
+/// Rows that are delivered as a unit. The default payload is empty, and only establishes the connection.
 #[cfg(any(feature = "redis", feature = "http"))]
 pub(super) trait Parcel: Default + Send + 'static {
-    /// Bytes of memory.
+    /// Memory use in bytes.
     fn bytes(&self) -> usize;
     fn rows(&self) -> u64;
 }
 
-/// The way to the server, owned by the thread.
+/// The client that sends payloads to the server, owned by the delivery thread.
 #[cfg(any(feature = "redis", feature = "http"))]
 pub(super) trait Carrier: Send + 'static {
     type Parcel: Parcel;
 
-    /// One attempt. Returns in bounded time, whatever the server does. Rows that the server has taken or refused may be
-    /// removed from the parcel: a later attempt has the others.
+    /// Makes one delivery attempt. Returns in bounded time, whatever the server does. Rows that the server has accepted
+    /// or rejected may be removed from the payload, so that a retry sends only the others.
     fn carry(&mut self, parcel: &mut Self::Parcel) -> Outcome;
 }
 
-/// Texts hold no secrets.
+/// The result of a delivery attempt. Its messages contain no secrets.
 #[cfg(any(feature = "redis", feature = "http"))]
 #[derive(Debug)]
 pub(super) enum Outcome {
     Delivered,
-    /// Not now: the same parcel again, later. `after_ms`: not before, as the server says.
+    /// A temporary failure: retry the same payload later. `after_ms`: the minimum delay that the server has requested.
     Retry {
         why: String,
         after_ms: Option<u64>,
     },
-    /// The server never takes these rows, and the job goes on without them: they are counted. They are no longer in the
-    /// parcel; if it has others, these are sent again at once.
+    /// The server permanently rejects these rows; they are counted, and the job continues without them. They were
+    /// removed from the payload; any remaining rows are sent again at once.
     Refused {
         rows: u64,
         why: String,
     },
-    /// Never, and the job cannot go on.
+    /// A permanent error that fails the job.
     Failed(Error),
 }

@@ -8,7 +8,7 @@ use crate::time::civil::ticks_per_second;
 use ef_proto::connector::{Opt, OptionError, Options};
 use ef_proto::schema::DataType;
 
-/// A text with the values of columns in it.
+/// A name with placeholders for column values.
 #[derive(Clone, Debug)]
 pub struct Name(Vec<Piece>);
 
@@ -16,12 +16,12 @@ pub struct Name(Vec<Piece>);
 enum Piece {
     Text(String),
     Column(usize),
-    /// A time, as the pattern writes it.
+    /// A timestamp column, formatted with the pattern.
     Time(usize, Pattern),
 }
 
 impl Name {
-    /// In `{…}` stands a column, or one of type TIMESTAMP, `|` and a pattern as of DATE_FORMAT.
+    /// Parses a template. `{…}` holds a column, or a TIMESTAMP column followed by `|` and a DATE_FORMAT pattern.
     pub fn parse(opt: &Opt, text: &str, table: &Table<'_>, options: &Options) -> Result<Name, OptionError> {
         let wrong = |what: String| opt.error(options, format!("option '{}': {what}", opt.name));
         let (mut pieces, mut rest) = (Vec::new(), text);
@@ -50,7 +50,7 @@ impl Name {
         Ok(Name(pieces))
     }
 
-    /// Appends the name of a row. Err: a column of it is NULL.
+    /// Appends the name for a row. Err: the index of a referenced column that is NULL.
     pub fn write(&self, texts: &Texts, views: &[View<'_>], row: usize, out: &mut Vec<u8>) -> Result<(), usize> {
         for piece in &self.0 {
             match piece {

@@ -1,4 +1,4 @@
-//! What tables of web services have in common. The planner checks the options with the code that reads them on a worker.
+//! The table options that sinks for web services share. The planner checks them with the same code that reads them on a worker.
 
 use ef_proto::connector::{OnClientError, Opt, OptionError, Options, parse_duration_ms, parse_memory_bytes};
 use ef_proto::secret::Template;
@@ -11,7 +11,7 @@ pub const URL: Opt =
 pub const USERNAME: Opt = Opt::new("username", Opt::TEXT, "User of Basic authentication.");
 pub const PASSWORD: Opt = Opt::new("password", Opt::SECRET, "Password of this user.");
 
-/// The names under which a connector has the options of [`Common`].
+/// A connector's names for the options in [`Common`].
 pub struct Names {
     pub rows: Opt,
     pub bytes: Opt,
@@ -22,33 +22,33 @@ pub struct Names {
     pub request: Opt,
 }
 
-/// Those of the `http` sink, in its order.
+/// The option names of the `http` sink, in the same order.
 pub const NAMES: Names = Names {
-    rows: Opt::new("sink.batch.max-rows", Opt::COUNT, "A request is sent when so many rows wait.").or("5000"),
+    rows: Opt::new("sink.batch.max-rows", Opt::COUNT, "A request is sent when this many rows are buffered.").or("5000"),
     bytes: Opt::new(
         "sink.batch.max-bytes",
         "a size from 1 byte to 64 mb like '256 kb', '1 mb'",
-        "A request is sent when the rows that wait are this large.",
+        "A request is sent when the buffered rows reach this size.",
     )
     .or("1 mb"),
     interval: Opt::new("sink.batch.interval", Opt::DURATION, "A request is sent after this time; `0 s`: not by time.")
         .or("1 s"),
     retries: Opt::new(
         "sink.max-retries",
-        "a whole number, or nothing to try for ever",
+        "an integer, or nothing to retry forever",
         "How often a request is sent again after a failure; without it there is no limit.",
     ),
     refusal: Opt::new(
         "sink.on-client-error",
         "'fail' or 'drop'",
-        "What a row does that is refused: fails the job, or is left out, counted and logged.",
+        "How a rejected row is handled: it fails the job, or is dropped, counted and logged.",
     )
     .or("fail"),
     connect: Opt::new("connect.timeout", Opt::DURATION, "Longest wait for a connection.").or("10 s"),
-    request: Opt::new("request.timeout", Opt::DURATION, "Longest wait for an answer, of one attempt.").or("30 s"),
+    request: Opt::new("request.timeout", Opt::DURATION, "Longest wait for the response to one attempt.").or("30 s"),
 };
 
-/// How rows are sent, whatever they are.
+/// The address, login, batching and retry options that all sinks for web services have.
 #[derive(Clone, Debug)]
 #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "the planner only checks them"))]
 pub struct Common {
@@ -64,7 +64,7 @@ pub struct Common {
 }
 
 impl Common {
-    /// `url`: the option that holds the address. `refusal`: the words for what becomes of refused rows.
+    /// `url`: the option that holds the address. `refusal`: the accepted values of the option for rejected rows.
     pub fn read(
         options: &mut Options,
         url: &Opt,
@@ -74,7 +74,7 @@ impl Common {
         let bytes = names
             .bytes
             .get(options, |text| parse_memory_bytes(text).filter(|bytes| (1..=BYTES_MAX).contains(bytes)))?;
-        // 0 leaves no time for an answer.
+        // A timeout of 0 would leave no time for a response.
         let timeout =
             |options: &mut Options, opt: &Opt| opt.get(options, |text| parse_duration_ms(text).filter(|ms| *ms > 0));
         Ok(Common {
@@ -103,13 +103,13 @@ fn login(options: &mut Options) -> Result<Option<(String, Template)>, OptionErro
     }
 }
 
-/// An address without a user, as far as it is known here: it may name secrets, and be one as a whole. The slashes at its end
-/// are left out.
+/// Reads the address, and checks that it has no user name, as far as is known here: it may refer to secrets, or be a
+/// secret as a whole. Trailing slashes are removed.
 fn address(options: &mut Options, opt: &Opt) -> Result<Template, OptionError> {
     let url = opt.template(options)?.ok_or_else(|| opt.missing(options))?;
     let text = url.as_str();
     let rest = text.strip_prefix("https://").or(text.strip_prefix("http://"));
-    // What stands before an `@` may be a password, and is not repeated.
+    // The part before an `@` may be a password, so the error does not quote it.
     if rest.unwrap_or(text).split('/').next().is_some_and(|authority| authority.contains('@')) {
         let what = format!("option '{}': found a user before the host, expected 'username' and 'password'", opt.name);
         return Err(opt.error(options, what));

@@ -1,4 +1,4 @@
-//! The queue between the task and the thread that delivers.
+//! The queue between the task and the delivery thread.
 
 use super::{Carrier, Outcome, Parcel};
 use crate::Place;
@@ -13,21 +13,21 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// Bytes that may wait for one subtask, what is under way included. Some parcels, so that the task works on while one is
-/// under way; more would only make the wait at a checkpoint longer.
+/// Maximum queued bytes per subtask, including the payload in flight. Enough for a few payloads, so that the task keeps
+/// working while one is in flight; more would only lengthen the wait at a checkpoint.
 const WAITING_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Default)]
 struct State<P> {
     waiting: VecDeque<P>,
-    /// Parcels that wait or are under way, and their bytes.
+    /// Number of payloads that are queued or in flight, and their bytes.
     open: usize,
     bytes: usize,
-    /// Why nothing will be delivered any more.
+    /// The error that has stopped delivery permanently.
     failed: Option<Error>,
     /// Why the last attempt has failed. None: the server has answered.
     trouble: Option<String>,
-    /// The task has gone, or was told to: nobody waits any more.
+    /// The task has ended or was cancelled: no call blocks any more.
     left: bool,
     rows_dropped: u64,
     retries: u64,
@@ -35,9 +35,9 @@ struct State<P> {
 
 struct Shared<P> {
     state: Mutex<State<P>>,
-    /// The task waits for room, or for everything to be delivered.
+    /// Wakes the task, which waits for queue capacity or for everything to be delivered.
     delivered: Condvar,
-    /// The thread waits for a parcel, or for the time of the next attempt.
+    /// Wakes the delivery thread, which waits for a payload or for the next retry.
     filled: Condvar,
 }
 
@@ -49,12 +49,12 @@ impl<P> Shared<P> {
     }
 }
 
-/// The task's end. Its drop ends the thread, after what is under way.
+/// The task's end of the delivery queue. Dropping it stops the thread after the payload in flight.
 pub(crate) struct Outbox<P> {
     shared: Arc<Shared<P>>,
 }
 
-/// Starts the thread.
+/// Starts the delivery thread.
 pub(crate) fn start<C: Carrier>(carrier: C, policy: Policy, place: &Place, what: &str) -> Result<Outbox<C::Parcel>> {
     let state = State { trouble: Some("no answer".into()), ..State::default() };
     let shared = Arc::new(Shared { state: Mutex::new(state), delivered: Condvar::new(), filled: Condvar::new() });
@@ -72,7 +72,7 @@ pub(crate) fn start<C: Carrier>(carrier: C, policy: Policy, place: &Place, what:
 }
 
 fn told_to_leave() -> Error {
-    Error::new(Code::Unavailable, "the task was told to leave while it waited for its server")
+    Error::new(Code::Unavailable, "the task was cancelled while it waited for its server")
 }
 
 impl<P: Parcel> Outbox<P> {
@@ -92,7 +92,7 @@ impl<P: Parcel> Outbox<P> {
         }
     }
 
-    /// Waits for room.
+    /// Queues a payload, blocking while the queue is full.
     pub fn push(&self, parcel: P) -> Result<()> {
         let bytes = parcel.bytes();
         let mut state = self.wait(|state| state.bytes == 0 || state.bytes + bytes <= WAITING_BYTES_MAX)?;
@@ -104,7 +104,7 @@ impl<P: Parcel> Outbox<P> {
         Ok(())
     }
 
-    /// Without waiting: what a checkpoint held, before anything else comes.
+    /// Queues payloads restored from a checkpoint, without blocking. Called before any other payload is queued.
     #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only Redis sinks keep rows in checkpoints"))]
     pub fn preload(&self, parcels: Vec<P>) {
         let mut state = lock(&self.shared.state);
@@ -115,7 +115,7 @@ impl<P: Parcel> Outbox<P> {
         self.shared.filled.notify_one();
     }
 
-    /// Waits until the server has answered, `within` at most.
+    /// Waits until the server has answered, for at most `within`.
     pub fn reach(&self, within: Duration) -> Result<()> {
         self.push(P::default())?;
         let waits = |state: &mut State<P>| state.trouble.is_some() && state.failed.is_none() && !state.left;
@@ -130,7 +130,7 @@ impl<P: Parcel> Outbox<P> {
         self.wait(|state| state.open == 0).map(drop)
     }
 
-    /// Whether a parcel of so many bytes would go in without waiting; Err when nothing is delivered any more.
+    /// Whether a payload of this size can be queued without blocking. Err: delivery has stopped permanently.
     pub fn has_room(&self, bytes: usize) -> Result<bool> {
         let state = self.wait(|_| true)?;
         Ok(state.bytes == 0 || state.bytes + bytes <= WAITING_BYTES_MAX)
@@ -145,7 +145,7 @@ impl<P: Parcel> Outbox<P> {
         lock(&self.shared.state).retries
     }
 
-    /// Makes whoever waits here stop waiting.
+    /// Returns a function that wakes and fails any call that is blocked on this queue.
     pub fn interrupt(&self) -> Box<dyn FnOnce() + Send> {
         let shared = self.shared.clone();
         Box::new(move || shared.leave())
@@ -158,21 +158,21 @@ impl<P> Drop for Outbox<P> {
     }
 }
 
-/// The thread's end.
+/// The delivery thread's end of the queue.
 struct Courier<C: Carrier> {
     shared: Arc<Shared<C::Parcel>>,
     carrier: C,
     policy: Policy,
     chance: SmallRng,
     server: Reporter,
-    /// For the log.
+    /// The table and subtask, for log messages.
     name: String,
 }
 
 impl<C: Carrier> Courier<C> {
     fn run(mut self) {
         while let Some(mut parcel) = self.next() {
-            // A carrier takes out what has arrived.
+            // Measure the size first: the client removes delivered rows from the payload.
             let bytes = parcel.bytes();
             if let Err(error) = self.deliver(&mut parcel) {
                 lock(&self.shared.state).failed.get_or_insert(error);
@@ -228,7 +228,7 @@ impl<C: Carrier> Courier<C> {
             let wait_ms = attempts.failed(after_ms, self.chance.random());
             let failures = attempts.failures;
             let Some(wait_ms) = wait_ms else {
-                let what = format!("{why}; given up after {failures} attempts ('sink.max-retries')");
+                let what = format!("{why}; giving up after {failures} attempts ('sink.max-retries')");
                 return Err(Error::new(Code::Unavailable, what));
             };
             if attempts.is_told() {
@@ -240,7 +240,7 @@ impl<C: Carrier> Courier<C> {
         }
     }
 
-    /// False when the task has left meanwhile.
+    /// Sleeps before a retry. Returns false if the task was cancelled meanwhile.
     fn pause(&self, wait_ms: u64) -> bool {
         let mut state = lock(&self.shared.state);
         state.retries += 1;
@@ -250,10 +250,10 @@ impl<C: Carrier> Courier<C> {
     }
 }
 
-/// However the thread ends, nobody waits for it.
+/// Wakes blocked callers with an error, however the thread ends.
 impl<C: Carrier> Drop for Courier<C> {
     fn drop(&mut self) {
-        let gone = || Error::new(Code::Internal, format!("{}: the thread that delivers has ended", self.name));
+        let gone = || Error::new(Code::Internal, format!("{}: the delivery thread has ended", self.name));
         lock(&self.shared.state).failed.get_or_insert_with(gone);
         self.shared.delivered.notify_all();
     }
@@ -268,7 +268,7 @@ mod tests {
     #[derive(Default)]
     struct Box10(u32);
 
-    /// Without rows: what is left of a parcel that was refused.
+    /// A payload without rows, as is left after all its rows were rejected.
     const EMPTY: u32 = 0;
 
     impl Parcel for Box10 {
@@ -281,7 +281,7 @@ mod tests {
         }
     }
 
-    /// Tells which parcel it carries and does what it is told.
+    /// A test client that reports each payload and returns the outcome that the test supplies.
     struct Told(SyncSender<u32>, Receiver<Outcome>);
 
     impl Carrier for Told {
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn parcels_arrive_in_order_each_until_it_is_delivered() {
+    fn payloads_are_delivered_in_order_with_retries() {
         let (outbox, said, tell) = told(None);
         outbox.push(Box10(1)).expect("room");
         outbox.push(Box10(2)).expect("room");
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_rows_are_counted_and_the_others_go_on() {
+    fn refused_rows_are_counted_and_the_others_delivered() {
         let (outbox, said, tell) = told(None);
         outbox.push(Box10(1)).expect("room");
         outbox.push(Box10(2)).expect("room");
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fails_for_good_reaches_whoever_waits_and_whoever_comes_later() {
+    fn permanent_failure_reaches_blocked_and_later_callers() {
         let (outbox, _said, tell) = told(Some(1));
         outbox.push(Box10(1)).expect("room");
         outbox.push(Box10(2)).expect("room");
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn task_that_is_told_to_leave_stops_waiting_for_room() {
+    fn cancelled_task_stops_waiting_for_capacity() {
         let (outbox, said, _tell) = told(None);
         outbox.push(Box10(1)).expect("room");
         outbox.push(Box10(2)).expect("room");
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn server_is_reached_when_it_answers_and_else_it_is_said_why() {
+    fn reach_returns_last_error_until_server_answers() {
         let (outbox, said, tell) = told(None);
         let error = outbox.reach(Duration::ZERO).expect_err("it is silent");
         assert_eq!(error.message, "no answer");
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn people_are_told_while_the_server_is_away() {
+    fn unreachable_server_is_reported() {
         let ((say, said), (tell, told), place) = (sync_channel(16), sync_channel(16), place());
         let outbox = start(Told(say, told), Policy { retries_max: None }, &place, "test").expect("a thread");
         outbox.push(Box10(1)).expect("room");
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn thread_that_is_no_more_keeps_nobody_waiting() {
+    fn panicked_thread_leaves_no_caller_blocked() {
         let outbox = start(Panics, Policy { retries_max: None }, &place(), "test").expect("a thread");
         outbox.push(Box10(1)).expect("room");
         assert!(outbox.settle().expect_err("nobody delivers").message.contains("has ended"));

@@ -1,4 +1,4 @@
-//! Requests of encoded rows, one after the other, for services that judge each row by itself.
+//! Builds requests from concatenated encoded rows, for services that accept or reject each row separately.
 
 use super::options::Common;
 use super::{Gather, Parcel};
@@ -36,7 +36,7 @@ impl Rows {
         if row == 0 { 0 } else { self.ends[row - 1] }
     }
 
-    /// None: there are fewer rows.
+    /// The bytes of a row. None: the index is out of range.
     pub fn get(&self, row: usize) -> Option<&[u8]> {
         let end = *self.ends.get(row)?;
         Some(&self.bytes[self.start(row)..end])
@@ -60,32 +60,32 @@ impl Rows {
     }
 }
 
-/// Makes the part of a request that is one row's.
+/// Encodes one row as part of a request.
 pub(crate) trait Encode: Send {
-    /// What is known of a batch before its rows are looked at.
+    /// Per-batch state that is prepared before the rows are encoded.
     type Batch<'a>;
 
     fn prepare<'a>(&mut self, batch: &'a RecordBatch) -> Result<Self::Batch<'a>>;
 
-    /// Appends a row. Err: the service cannot hold it; names the column and the value.
+    /// Appends a row. Err: the service cannot store it; the message names the column and the value.
     fn row(&mut self, batch: &Self::Batch<'_>, row: usize, out: &mut Vec<u8>) -> std::result::Result<(), String>;
 
-    /// What the last row is known by: it takes the place of an earlier one in the same request. None: every row is sent.
+    /// The key of the last encoded row, which replaces an earlier row with that key in the same request. None: every row is sent.
     fn key(&self) -> Option<&[u8]> {
         None
     }
 
-    /// The next row takes the place of this one, so that a request must not end between them.
+    /// Whether the next row replaces this one, so that a request must not end between them.
     fn is_replaced(&self, _: &Self::Batch<'_>, _row: usize) -> bool {
         false
     }
 }
 
-/// Gathers rows for the next request.
+/// Buffers encoded rows for the next request.
 pub(crate) struct Encoded<E> {
     encoder: E,
     common: Common,
-    /// For messages.
+    /// The table's name, for messages.
     table: String,
     rows: Rows,
     /// The newest row of each key in `rows`, and the rows that it has replaced.
@@ -109,7 +109,7 @@ impl<E: Encode> Encoded<E> {
                 return Err(Error::invalid(why));
             }
             self.rows_dropped += 1;
-            // There may be one in each batch: the log hears less and less.
+            // Every batch may have such a row, so log at exponentially growing intervals.
             if self.rows_dropped.is_power_of_two() {
                 tracing::warn!("{why}; {} such rows are dropped so far", self.rows_dropped);
             }

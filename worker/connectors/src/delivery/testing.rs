@@ -1,4 +1,4 @@
-//! What tests of web services' sinks share.
+//! Shared test code for the sinks of web services.
 
 use crate::connector::{Connector, Opening, Table};
 use crate::error::Result;
@@ -15,7 +15,7 @@ pub fn schema(columns: &[(&str, DataType)]) -> Schema {
     Schema::new(columns.iter().map(|(name, ty)| Field::new(*name, ty.clone(), true)).collect())
 }
 
-/// Takes all options as the planner does; the error's message.
+/// Parses all options as the planner does, and returns the error message, if any.
 pub fn refusal(connector: &dyn Connector, table: &Table<'_>, pairs: &[(&str, &str)]) -> Option<String> {
     let mut options = options(pairs);
     let checked = connector.writes(table, &mut options).and_then(|_| options.finish());

@@ -1,5 +1,5 @@
-//! One attempt to deliver rows to a web service: no redirects, no proxy, bounded in time and in what is read of the
-//! answer. The status decides ([`Verdict`]), unless the service has more to say about it.
+//! One attempt to deliver rows to a web service: no redirects, no proxy, bounded in time and in the response bytes
+//! read. The status code decides the outcome ([`Verdict`]), unless the service's response has more detail.
 
 use super::options::Common;
 use super::rows::Encoded;
@@ -21,12 +21,12 @@ use reqwest::{Client, Method, Response, StatusCode, Url};
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
-/// Where requests go, as the table says.
+/// The URL, method, headers and timeouts of requests, from the table's options.
 #[derive(Clone, Debug)]
 pub struct Target {
     pub method: Method,
     pub url: Template,
-    /// The type of the body.
+    /// The content type of the body.
     pub content: &'static str,
     pub headers: Vec<(String, Template)>,
     /// User and password of Basic authentication.
@@ -36,17 +36,17 @@ pub struct Target {
     pub request_ms: u64,
 }
 
-/// What is particular to a service.
+/// The service-specific part of a web sink: builds request bodies and interprets responses.
 pub trait Service: Send + 'static {
     type Parcel: Parcel;
 
-    /// What is read of an answer, at most: to the end, so that its connection is used again.
+    /// Maximum bytes read of a response. It is read to the end so that its connection can be reused.
     const ANSWER_BYTES: usize = 64 << 10;
 
-    /// The body of a request. `headers` has those of the table.
+    /// The body of a request. `headers` already holds the table's headers.
     fn body(&self, parcel: &Self::Parcel, headers: &mut HeaderMap) -> Bytes;
 
-    /// As [`Carrier::carry`].
+    /// Interprets the response, with the same contract as [`Carrier::carry`].
     fn judge(&mut self, parcel: &mut Self::Parcel, answer: &Answer) -> Outcome;
 }
 
@@ -56,21 +56,21 @@ pub struct Web<S> {
     secrets: Secrets,
     guard: Guard,
     client: Client,
-    /// Runs the requests on the thread that delivers.
+    /// Runs the requests on the delivery thread.
     runtime: Runtime,
-    /// Attempts in vain at the parcel that is under way.
+    /// Failed attempts for the payload in flight.
     failures: u32,
 }
 
-/// An answer of the service.
+/// An HTTP response of the service.
 pub struct Answer {
     pub status: StatusCode,
     pub body: Vec<u8>,
-    /// The service wants to be left alone for so long.
+    /// The delay before a retry that the service has requested.
     pub after_ms: Option<u64>,
-    /// Attempts at the same parcel before, in vain.
+    /// Earlier failed attempts for the same payload.
     pub failures: u32,
-    /// `POST 'https://host/path'`
+    /// The request, for messages: `POST 'https://host/path'`.
     at: String,
     masks: Masks,
 }
@@ -78,7 +78,7 @@ pub struct Answer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Delivered,
-    /// 408, 425, 429 and 5xx.
+    /// A retryable status: 408, 425, 429 and 5xx.
     Again,
     /// A redirect.
     Elsewhere,
@@ -97,12 +97,12 @@ impl Verdict {
 }
 
 impl Answer {
-    /// Words of the service, without secrets and of bounded length.
+    /// Masks the secrets in a response text, and limits its length.
     pub fn hide(&self, words: &[u8]) -> String {
         self.masks.hide(&String::from_utf8_lossy(words))
     }
 
-    /// For people: the request, the status and `words`.
+    /// A message for users with the request, the status and `words`.
     pub fn tell(&self, words: &str) -> String {
         let colon = if words.is_empty() { "" } else { ": " };
         format!("{}: {}{colon}{words}", self.at, self.status)
@@ -112,7 +112,8 @@ impl Answer {
         Outcome::Retry { why: self.tell(words), after_ms: self.after_ms }
     }
 
-    /// The service never takes `rows` rows: the table decides whether the job goes on without them.
+    /// The outcome when the service permanently rejects `rows` rows: the table's option decides whether the job
+    /// continues without them.
     pub fn refused(&self, rows: u64, words: &str, rule: OnClientError) -> Outcome {
         match rule {
             OnClientError::Fail => Outcome::Failed(Error::invalid(self.tell(words))),
@@ -120,7 +121,7 @@ impl Answer {
         }
     }
 
-    /// What the status alone says of the parcel.
+    /// The outcome for the payload according to the status code alone.
     pub fn judge<P: Parcel>(&self, parcel: &mut P, rule: OnClientError) -> Outcome {
         let words = self.hide(&self.body);
         match Verdict::of(self.status) {
@@ -141,7 +142,7 @@ impl Answer {
     }
 }
 
-/// A sink of rows that are encoded one by one. Requests go to `path` below the table's address.
+/// Opens a sink whose rows are encoded one by one. Requests are sent to `path` under the table's address.
 pub fn open<E: Encode + 'static>(
     encoder: E,
     service: impl Service<Parcel = Rows>,
@@ -169,7 +170,7 @@ pub fn open<E: Encode + 'static>(
 }
 
 impl<S: Service> Web<S> {
-    /// Does not connect. Its secrets must be there.
+    /// Creates the client without connecting. Fails if a secret is missing.
     pub fn new(service: S, target: Target, place: &Place, guard: Guard) -> Result<Web<S>> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let [connect, request] = [target.connect_ms, target.request_ms].map(Duration::from_millis);
@@ -190,8 +191,8 @@ impl<S: Service> Web<S> {
         format!("{} '{}'", self.target.method, self.target.url)
     }
 
-    /// The address and the headers with their secrets, and what must not be told of them. Looked up anew each time: a
-    /// rotated token is taken with the next request.
+    /// The address and the headers with their secrets resolved, and the values to mask in messages. Secrets are looked
+    /// up each time, so the next request uses a rotated token.
     fn reveal(&self) -> Result<(Url, HeaderMap, Masks)> {
         let Target { url: given, content, headers: others, login, .. } = &self.target;
         let wrong = |what: &str| Error::invalid(format!("{}: {what}", self.at()));
@@ -201,15 +202,15 @@ impl<S: Service> Web<S> {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content));
         let mut secrets: Vec<String> = Vec::new();
         if given.is_reference() {
-            // As it was given, and as it is written in a request; each secret by itself, and each part of the address that is
-            // not in the table's text.
+            // Mask the address as given and as written in a request, each secret by itself, and each part of the
+            // address that is not in the table's SQL.
             secrets.extend([revealed.expose().trim().to_owned(), url.to_string()]);
             secrets.extend(self.secrets.values(given)?);
             let shown = given.to_string();
             let parts = url.query().into_iter().flat_map(|query| query.split(['&', '=']));
             let parts = parts.chain(url.path().split('/')).filter(|part| !shown.contains(part));
             secrets.extend(parts.map(str::to_owned));
-            // A longer one may hold a shorter one.
+            // Longest first, because a secret may contain a shorter one.
             secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         }
         if let Some((user, password)) = login {
@@ -224,10 +225,10 @@ impl<S: Service> Web<S> {
         Ok((url, headers, Masks::new(secrets)))
     }
 
-    /// Err: there is no answer, or nothing was asked.
+    /// Sends the request. Err: there was no response, or no request was sent.
     async fn ask(&self, parcel: &S::Parcel) -> std::result::Result<Answer, Outcome> {
         let again = |why| Outcome::Retry { why, after_ms: None };
-        // A secret that is being replaced may be away for a moment; it was there at the start.
+        // A secret that is being rotated may be missing for a moment; it existed at the start.
         let (url, mut headers, masks) = self.reveal().map_err(|error| match error.code {
             Code::NotFound => again(error.message),
             _ => Outcome::Failed(error),
@@ -265,7 +266,7 @@ impl<S: Service> Carrier for Web<S> {
     }
 }
 
-/// At most so much of it. What is left, or breaks off, is of no interest.
+/// Reads at most `limit` bytes of the body. The rest, and read errors, are ignored.
 async fn read(mut response: Response, limit: usize) -> Vec<u8> {
     let mut body = Vec::new();
     while let Ok(Some(chunk)) = response.chunk().await {

@@ -1,4 +1,4 @@
-//! A row's part of a bulk request: what is to be done, and the document.
+//! Encodes a row as an item of a bulk request: the action and the document.
 
 use super::options::Parsed;
 use crate::connector::Table;
@@ -20,7 +20,7 @@ pub struct Actions {
     texts: Texts,
     documents: Box<dyn Encoder>,
     changelog: bool,
-    /// `{"_index":"readings","_id":"a_1"}}` of the last row; kept for its memory.
+    /// The action metadata of the last row, like `{"_index":"readings","_id":"a_1"}}`. The buffer is reused.
     place: Vec<u8>,
     plain: Vec<u8>,
 }
@@ -28,7 +28,7 @@ pub struct Actions {
 pub struct Prepared<'a> {
     views: Vec<View<'a>>,
     kinds: Option<Vec<RowKind>>,
-    /// Documents one after the other, and where each ends.
+    /// The concatenated documents, and where each ends.
     documents: Vec<u8>,
     ends: Vec<usize>,
 }
@@ -53,7 +53,7 @@ impl Actions {
         })
     }
 
-    /// Where the document of a row is. Without a PRIMARY KEY the service makes an id.
+    /// Writes the index and id of a row's document. Without a PRIMARY KEY the service generates an id.
     fn find(&mut self, batch: &Prepared<'_>, row: usize) -> std::result::Result<(), String> {
         let Actions { index, keys, delimiter, texts, place, plain, .. } = self;
         plain.clear();
@@ -71,7 +71,7 @@ impl Actions {
     }
 }
 
-/// A delimiter within a value gets a backslash, so that two keys never have one id.
+/// Joins the key values. A delimiter within a value is escaped with a backslash, so that two keys never have the same id.
 fn id(mut values: Vec<String>, delimiter: &str) -> String {
     if values.len() > 1 {
         for value in values.iter_mut().filter(|value| value.contains('\\') || value.contains(delimiter)) {
@@ -82,7 +82,7 @@ fn id(mut values: Vec<String>, delimiter: &str) -> String {
 }
 
 fn write_string(out: &mut Vec<u8>, text: &str) {
-    serde_json::to_writer(out, text).expect("memory takes any text");
+    serde_json::to_writer(out, text).expect("writing to memory cannot fail");
 }
 
 impl Encode for Actions {

@@ -1,8 +1,8 @@
-//! A bulk request and its answer, which has a status for each item: what the service is too busy for is sent again, what it
-//! refuses goes by `'failure-handler'`.
+//! A bulk request and its response, which has a status for each item. Items that the service is too busy for are
+//! retried; rejected items are handled according to `'failure-handler'`.
 //!
-//! A request has one item for each document, and the next one waits until all items of this one are done. So an item that
-//! is sent again replaces no newer row.
+//! A request has one item for each document, and the next request waits until all items of this one are done. So a
+//! retried item never overwrites a newer row.
 
 use super::action::Actions;
 use super::options::Parsed;
@@ -18,7 +18,7 @@ use reqwest::StatusCode;
 use reqwest::header::HeaderMap;
 use serde_json::Value;
 
-/// The service leaves out of its answer what is not read here.
+/// `filter_path` makes the service omit the response fields that are not read here.
 const PATH: &str =
     "/_bulk?filter_path=errors,items.*.status,items.*.error.type,items.*.error.reason,items.*.error.caused_by.reason";
 
@@ -36,7 +36,7 @@ struct Bulk {
 impl Service for Bulk {
     type Parcel = Rows;
 
-    /// Each item may have a reason.
+    /// Large, because each item may have an error reason.
     const ANSWER_BYTES: usize = 16 << 20;
 
     fn body(&self, rows: &Rows, _: &mut HeaderMap) -> Bytes {
@@ -52,7 +52,7 @@ impl Service for Bulk {
             return Outcome::Delivered;
         }
         let Some(items) = said["items"].as_array().filter(|items| items.len() as u64 == rows.rows()) else {
-            return answer.again("the answer is not that to a bulk request");
+            return answer.again("the answer is not a bulk response");
         };
         let verdicts: Vec<Verdict> = items.iter().map(verdict).collect();
         let count = |wanted| verdicts.iter().filter(|verdict| **verdict == wanted).count() as u64;
@@ -72,7 +72,7 @@ impl Service for Bulk {
     }
 }
 
-/// `{"index":{"status":201}}`. A deletion of what is not there has done its work.
+/// Classifies an item like `{"index":{"status":201}}`. Deleting a missing document counts as success.
 fn verdict(item: &Value) -> Verdict {
     let action = item.as_object().and_then(|item| item.iter().next());
     let Some((name, said)) = action else { return Verdict::Again };

@@ -1,7 +1,7 @@
 //! `'connector' = 'elasticsearch'`: rows as documents of Elasticsearch or OpenSearch, in bulk requests.
 //!
 //! The PRIMARY KEY is a document's id. So a row that is sent again is the same document, an update replaces it and a deletion
-//! removes it. `action` writes a row's part of a request, `bulk` reads the answer item by item.
+//! removes it. `action` encodes a row as a request item, and `bulk` reads the response item by item.
 
 #[cfg(feature = "http")]
 mod action;

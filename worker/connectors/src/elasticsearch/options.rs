@@ -15,15 +15,12 @@ const HOSTS: Opt = Opt::new(
 const INDEX: Opt = Opt::new(
     "index",
     "text like 'readings' or 'readings-{ts|yyyy-MM-dd}'",
-    "Index of the documents. In `{…}` a column, or a TIMESTAMP with the pattern that writes it.",
+    "Index of the documents. `{…}` holds a column, or a TIMESTAMP column and its format pattern.",
 )
 .required();
-const DELIMITER: Opt = Opt::new(
-    "document-id.key-delimiter",
-    Opt::TEXT,
-    "Stands between the values of the PRIMARY KEY in a document's id.",
-)
-.or("_");
+const DELIMITER: Opt =
+    Opt::new("document-id.key-delimiter", Opt::TEXT, "Separates the values of the PRIMARY KEY in a document's id.")
+        .or("_");
 const API_KEY: Opt = Opt::new("api-key", Opt::SECRET, "API key, instead of a user.");
 const FORMAT: Opt = Opt::new("format", "'json'", "Documents are JSON.").or("json");
 const TIMESTAMPS: Opt =
@@ -38,7 +35,7 @@ const BULK: Names = Names {
     request: Opt { name: "socket.timeout", ..NAMES.request },
 };
 
-/// What is rejected because the service is busy is sent again in any case.
+/// Values of `'failure-handler'`. Items that are rejected because the service is busy are always retried.
 const REFUSAL: [(&str, OnClientError); 3] =
     [("fail", OnClientError::Fail), ("ignore", OnClientError::Drop), ("retry-rejected", OnClientError::Fail)];
 
@@ -69,7 +66,7 @@ pub static ABOUT: About = About {
 #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "the planner only checks them"))]
 pub struct Parsed {
     pub common: Common,
-    /// As it was written.
+    /// The `'index'` option as the user wrote it.
     pub index_text: String,
     pub index: Name,
     pub delimiter: String,

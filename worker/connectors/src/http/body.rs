@@ -1,14 +1,14 @@
-//! Rows to bodies of requests, and the key by which a service knows a request that it has had already.
+//! Builds request bodies from rows, and the idempotency key by which a service recognises a repeated request.
 //!
-//! A request that is sent again has the same key, so a service that heeds it takes the rows once however often an answer
-//! is lost. After a restore the rows since the checkpoint are sent again; they get the keys that they had as far as they
-//! come in the same batches: a key is made of the barrier behind which the batch begins, the batch's number since then,
-//! and its content. Batches are cut at every barrier, so it is the cut by time, and rows in another order, that make a
-//! difference. Rows then arrive again under a key of their own: at least once, never fewer.
+//! A retried request has the same key, so a service that honours the key stores the rows once, however often a response
+//! is lost. After a restore the rows since the checkpoint are sent again. They get the same keys as before if they fall
+//! into the same batches: a key consists of the barrier after which the batch begins, the batch's number since that
+//! barrier, and its content. Batches are cut at every barrier, so only time-based flushes and a different row order
+//! change the keys. Rows then arrive again under a new key: at least once, never lost.
 //!
-//! A job's barriers are never numbered twice, so two rows with one key are one row. Before its first barrier a job that
-//! starts without a checkpoint has none: there the number of its deployment takes the barrier's place, because a job that
-//! was told to begin anew means its rows to be taken anew.
+//! A job never reuses a barrier number, so two rows with the same key are the same row. A job that starts without a
+//! checkpoint has no barrier at first, and uses the number of its deployment instead: the rows of a job that was
+//! started from scratch are meant to be stored again.
 
 use crate::Place;
 use crate::delivery::Parcel;
@@ -17,7 +17,7 @@ use ef_proto::connector::HttpBody;
 use ef_proto::ids::Epoch;
 use ef_proto::keys::hash_bytes;
 
-/// One request's content.
+/// The body and idempotency key of one request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
     pub body: Bytes,
@@ -37,7 +37,7 @@ impl Parcel for Request {
     }
 }
 
-/// Rows that are not yet sent.
+/// Buffers the rows for the next HTTP request.
 pub struct Batch {
     kind: HttpBody,
     rows_max: u64,
@@ -45,7 +45,7 @@ pub struct Batch {
     body: Vec<u8>,
     rows: u64,
     numbers: Numbers,
-    /// No barrier has come since the job was restored.
+    /// No barrier has arrived since the job was restored.
     restored: bool,
 }
 
@@ -57,12 +57,12 @@ impl Batch {
         Batch { kind, rows_max, bytes_max, body: Vec::new(), rows: 0, numbers, restored }
     }
 
-    /// A row more. The request that has no room for it, and the one that it fills.
+    /// Adds a row. Returns the previous request if the row does not fit into it, and the current request if the row fills it.
     pub fn push(&mut self, row: &[u8]) -> [Option<Request>; 2] {
         let before = if self.rows > 0 && self.bytes() + row.len() + 1 > self.bytes_max { self.take() } else { None };
         match self.kind {
             HttpBody::Array => self.body.push(if self.rows == 0 { b'[' } else { b',' }),
-            // Of one row, unless the table says `lines` too.
+            // No separator: a `Row` body holds a single row, and `Lines` appends a newline below.
             HttpBody::Lines | HttpBody::Row => {}
         }
         self.body.extend_from_slice(row);
@@ -74,7 +74,7 @@ impl Batch {
         [before, if full { self.take() } else { None }]
     }
 
-    /// With the bracket that closes it.
+    /// Size of the body, including its closing bracket.
     pub fn bytes(&self) -> usize {
         self.body.len() + (self.kind == HttpBody::Array) as usize
     }
@@ -83,7 +83,7 @@ impl Batch {
         self.rows == 0
     }
 
-    /// What there is; None: nothing.
+    /// Takes the buffered rows as a request. None: there are none.
     pub fn take(&mut self) -> Option<Request> {
         if self.rows == 0 {
             return None;
@@ -97,7 +97,7 @@ impl Batch {
         Some(Request { body: body.into(), key, repeated: self.restored, rows })
     }
 
-    /// A barrier, in front of which everything has been taken.
+    /// Called at a barrier, after all buffered rows were taken.
     pub fn barrier(&mut self, epoch: Epoch) {
         debug_assert!(self.is_empty(), "rows in front of a barrier belong to its epoch");
         self.numbers.begin(epoch);
@@ -107,10 +107,10 @@ impl Batch {
 
 struct Numbers {
     job: u64,
-    /// In place of `job` until the first barrier, where there was none before.
+    /// Replaces `job` in keys until the first barrier, if the job started without a checkpoint.
     start: Option<u64>,
     subtask: u32,
-    /// Of the last barrier.
+    /// The epoch of the last barrier.
     epoch: u64,
     next: u64,
 }
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_those_of_the_first_time_when_the_batches_are() {
+    fn same_batches_get_the_same_keys_after_a_restore() {
         let keys = |batch: &mut Batch, rows: &[&str]| -> Vec<String> {
             let requests = rows.iter().flat_map(|row| batch.push(row.as_bytes())).flatten();
             requests.map(|request| request.key).collect()
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_a_job_that_begins_anew_are_new() {
+    fn job_started_from_scratch_gets_new_keys() {
         let first = |incarnation: u64| {
             let place = Place { incarnation, ..place() };
             let mut batch = Batch::new(HttpBody::Row, 1, 1_000, &place, None);

@@ -1,5 +1,5 @@
-//! `'connector' = 'http'`: batches of rows to a web service. `body` cuts batches, `post` makes a request of one and
-//! sorts the answer.
+//! `'connector' = 'http'`: sends batches of rows to a web service. `body` builds the batches; `post` turns a batch into
+//! a request and classifies the response.
 
 mod body;
 mod post;

@@ -1,8 +1,8 @@
-//! What the `http` sink sends, and what it makes of the answer: refusals go by `'sink.on-client-error'`.
+//! The requests of the `http` sink, and how it handles responses: rejections follow `'sink.on-client-error'`.
 //!
-//! A service that heeds keys answers 409 to a repeated request as long as it is busy with the first one. So after an
-//! attempt without an answer 409 is tried again as well. Others mean by it that they have the rows already, for ever:
-//! after [`CONFLICTS_MAX`] of them it is a refusal.
+//! A service that honours idempotency keys answers a repeated request with 409 while it is still processing the first
+//! one. So after an attempt without a response, 409 is retried as well. Other services answer 409 permanently to mean
+//! that they already have the rows, so after [`CONFLICTS_MAX`] such responses it counts as a rejection.
 
 use super::body::Request;
 use crate::Place;
@@ -15,17 +15,17 @@ use ef_proto::connector::{HttpBody, HttpMethod, HttpSink, OnClientError};
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Method, StatusCode};
 
-/// With the pauses between them some three minutes: longer than a service is busy with one request.
+/// With the backoff this is about three minutes, longer than a service takes to process one request.
 const CONFLICTS_MAX: u32 = 26;
 
 pub struct Hook {
     idempotency_header: Option<HeaderName>,
     on_client_error: OnClientError,
-    /// How often the request that is under way was answered 409.
+    /// How often the request in flight was answered with 409.
     conflicts: u32,
 }
 
-/// Does not connect. Its secrets must be there.
+/// Creates the client without connecting. Fails if a secret is missing.
 pub fn poster(options: &HttpSink, place: &Place, guard: Guard) -> Result<Web<Hook>> {
     let name = options.idempotency_header.as_ref();
     let hook = Hook {

@@ -1,4 +1,4 @@
-//! The sink: rows become JSON as they come, and requests in [`Batch`].
+//! The HTTP sink: encodes rows as JSON on arrival, and collects them into requests with [`Batch`].
 
 use super::body::{Batch, Request};
 use super::post::poster;
@@ -17,14 +17,14 @@ use ef_proto::schema::Schema;
 
 pub struct HttpSink {
     encoder: Box<dyn Encoder>,
-    /// Encoded rows, and where each ends; kept for their memory.
+    /// Encoded rows, and where each ends. The buffers are reused.
     encoded: Vec<u8>,
     ends: Vec<usize>,
     batch: Batch,
 }
 
 impl HttpSink {
-    /// `restored`: the checkpoint that the job goes on from.
+    /// `restored`: the checkpoint that the job resumes from.
     pub fn open(
         options: &Options,
         sink: &plan::Sink,

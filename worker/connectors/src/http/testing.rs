@@ -1,4 +1,4 @@
-//! A web service that does what a test wants with each request.
+//! A mock web service whose response to each request is chosen by the test.
 
 use super::super::Place;
 use super::super::stdout::tests::place;
@@ -10,24 +10,24 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, sync_channel};
 
-/// What the service got. Names of headers in lower case.
+/// A request that the mock service has received. Header names are in lower case.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Got {
-    /// `POST /in HTTP/1.1`
+    /// The request line, like `POST /in HTTP/1.1`.
     pub line: String,
     pub headers: BTreeMap<String, String>,
     pub body: String,
 }
 
-/// What it does.
+/// How the mock service responds to a request.
 #[derive(Clone, Debug)]
 pub enum Does {
-    /// Status, further headers, body.
+    /// Responds with this status, extra headers and body.
     Says(u16, &'static str, String),
-    /// Hangs up without a word, or in the middle of its answer.
+    /// Closes the connection without a response, or in the middle of the response.
     HangsUp,
     BreaksOff,
-    /// Says nothing, and keeps the connection.
+    /// Keeps the connection open without responding.
     Waits,
 }
 
@@ -35,7 +35,7 @@ pub fn ok() -> Does {
     Does::Says(200, "", String::new())
 }
 
-/// The address, and what came there. `does` gets the number of the request.
+/// Starts the service. Returns its address and the requests that it receives. `does` gets the number of the request.
 pub fn service(does: impl Fn(usize, &Got) -> Does + Send + Sync + 'static) -> (String, Receiver<Got>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = format!("http://{}/in", listener.local_addr().expect("bound"));
@@ -47,7 +47,7 @@ pub fn service(does: impl Fn(usize, &Got) -> Does + Send + Sync + 'static) -> (S
             while let Some(got) = take(&mut socket) {
                 let does = does(count, &got);
                 count += 1;
-                // The test may have seen enough.
+                // The test may have dropped the receiver.
                 let _ = say.send(got);
                 let mut answer = |text: String| socket.get_mut().write_all(text.as_bytes()).is_ok();
                 let goes_on = match does {
@@ -109,7 +109,7 @@ pub fn options(url: &str) -> HttpSink {
     }
 }
 
-/// With a secret `token`.
+/// A subtask context with a secret named `token`.
 pub fn place_with(token: &str) -> (Place, tempfile::TempDir) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     std::fs::write(directory.path().join("token"), token).expect("it is ours");

@@ -1,8 +1,8 @@
-//! A row as a line: `measurement,tag=value field=1.5,other="text" 1700000000000`.
+//! Encodes a row in the line protocol: `measurement,tag=value field=1.5,other="text" 1700000000000`.
 //!
-//! Servers agree on commas, spaces, equals signs and quotes. A backslash in a tag is itself to InfluxDB and has to be
-//! doubled for the others; a line end ends the line for some of them wherever it stands. What the table's server would not
-//! read back as it was is refused.
+//! Servers agree on commas, spaces, equals signs and quotes. A backslash in a tag is literal for InfluxDB and must be
+//! doubled for the others; for some servers a line break ends the line wherever it occurs. A value that the table's
+//! server would not read back unchanged is rejected.
 
 use super::options::{Parsed, Server};
 use crate::delivery::Encode;
@@ -15,14 +15,14 @@ use ef_proto::schema::Schema;
 
 pub struct Lines {
     measurement: Name,
-    /// Positions of columns, with `,name=` and `name=`.
+    /// Column indices, each with its encoded prefix: `,name=` for tags and `name=` for fields.
     tags: Vec<(usize, Vec<u8>)>,
     fields: Vec<(usize, Vec<u8>)>,
     time: usize,
     server: Option<Server>,
     texts: Texts,
     names: Vec<String>,
-    /// A tag or a text before it is escaped.
+    /// Buffer for a tag or string value before it is escaped.
     plain: Vec<u8>,
 }
 
@@ -38,7 +38,7 @@ impl Lines {
             key
         };
         let mut tags: Vec<(usize, Vec<u8>)> = tags.iter().map(|at| (*at, [b",".to_vec(), key(*at)].concat())).collect();
-        // As InfluxDB wants them.
+        // InfluxDB prefers tags sorted by name.
         tags.sort_by(|a, b| a.1.cmp(&b.1));
         let is_field = |at: &usize| at != time && !tags.iter().any(|(tag, _)| tag == at);
         let fields = (0..names.len()).filter(is_field).map(|at| (at, key(at))).collect();
@@ -65,7 +65,10 @@ impl Encode for Lines {
         let null = |column| wrong(column, "cannot be in the name of a point");
         measurement.write(texts, views, row, plain).map_err(null)?;
         if plain.is_empty() || plain[0] == b'#' {
-            return Err(format!("'measurement' is {:?}, which is no name of a point", String::from_utf8_lossy(plain)));
+            return Err(format!(
+                "'measurement' is {:?}, which is not a valid name of a point",
+                String::from_utf8_lossy(plain)
+            ));
         }
         // InfluxDB unescapes this name more than once: the point would get another name, or no query would find it.
         if *server == Some(Server::InfluxDb) && plain.contains(&b'\\') {
@@ -76,7 +79,7 @@ impl Encode for Lines {
         for (column, key) in tags {
             plain.clear();
             texts.write(views, *column, row, plain);
-            // To a server a tag without a text is none.
+            // Servers treat an empty tag as absent.
             if !plain.is_empty() {
                 out.extend_from_slice(key);
                 write_plain(plain, b",= ", *server, out).map_err(|what| wrong(*column, what))?;
@@ -95,7 +98,7 @@ impl Encode for Lines {
                 Values::Float32(v) if v[row].is_finite() => view::write_float(out, v[row]),
                 Values::Float64(v) if v[row].is_finite() => view::write_double(out, v[row]),
                 Values::Float32(_) | Values::Float64(_) => {
-                    return Err(wrong(*column, "is no number to the line protocol"));
+                    return Err(wrong(*column, "is not a valid number in the line protocol"));
                 }
                 Values::Decimal(v, scale) => view::write_decimal(out, v[row], *scale),
                 _ => {
@@ -106,13 +109,13 @@ impl Encode for Lines {
             }
         }
         if before == b' ' {
-            return Err("a row of NULLs has no field, and so is no point".into());
+            return Err("a row of NULLs has no field, and so is not a valid point".into());
         }
         let Values::Timestamp(ticks, ..) = &views[*time].values else {
             unreachable!("the planner has checked the type")
         };
         if views[*time].is_null(row) {
-            return Err(wrong(*time, "is no time of a point"));
+            return Err(wrong(*time, "is not a valid time of a point"));
         }
         out.push(b' ');
         view::write_integer(out, ticks[row]);
@@ -131,7 +134,7 @@ const BACKSLASH: &str =
 const LINE_END: &str = "has a line end, which not every server reads, expected 'server' among the table's options";
 const NEVER: &str = "has a line end, which this server cannot read";
 
-/// Text without quotes. `special`: what a backslash has to stand before.
+/// Writes an unquoted string. `special`: the characters to escape with a backslash.
 fn write_plain(
     text: &[u8],
     special: &[u8],
@@ -144,8 +147,8 @@ fn write_plain(
             (b'\\', Some(Server::InfluxDb)) if at + 1 == text.len() => {
                 return Err("ends with a backslash, which InfluxDB cannot read");
             }
-            // InfluxDB splits a request into lines first. There it takes this space for the end of the tags, misjudges the quotes
-            // behind it, and ends the line within a text.
+            // InfluxDB first splits a request into lines. In that step it mistakes this space for the end of the tags,
+            // misreads the quotes after it, and ends the line inside a string.
             (b'\\', Some(Server::InfluxDb)) if text[at + 1] == b' ' => {
                 return Err("has a backslash before a space, which InfluxDB cannot read");
             }

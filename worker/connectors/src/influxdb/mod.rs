@@ -1,8 +1,9 @@
-//! `'connector' = 'influxdb'`: rows as points of the line protocol, to InfluxDB and to servers that take the same requests
-//! (QuestDB, VictoriaMetrics).
+//! `'connector' = 'influxdb'`: writes rows as line-protocol points to InfluxDB and to servers that accept the same
+//! requests (QuestDB, VictoriaMetrics).
 //!
-//! A point is known by its measurement, its tags and its time. So a row that is sent again is the same point, and the
-//! PRIMARY KEY makes the tags and the time. `line` writes a row, `write` makes the request and reads the answer.
+//! A point is identified by its measurement, its tags and its time. So a row that is sent again is the same point, and
+//! the PRIMARY KEY supplies the tags and the time. `line` encodes a row; `write` builds the request and reads the
+//! response.
 
 #[cfg(feature = "http")]
 mod line;
@@ -25,7 +26,7 @@ impl Connector for InfluxDb {
         Ok(Writes {
             text: format!("influxdb '{}' {}", parsed.common.url, table.name),
             identity: String::new(),
-            // The protocol deletes nothing.
+            // The line protocol cannot delete points.
             changelog: Changelog::Refused,
             guarantee: Guarantee::Idempotent,
             format: None,

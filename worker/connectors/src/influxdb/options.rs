@@ -10,12 +10,12 @@ use ef_proto::secret::Template;
 const MEASUREMENT: Opt = Opt::new(
     "measurement",
     "text like 'readings' or 'plant-{site}'",
-    "Name of the points; without it the table's. In `{…}` a column.",
+    "Name of the points; by default the table's name. `{…}` holds a column.",
 );
 const TAGS: Opt = Opt::new(
     "tags",
     "columns like 'device, site'",
-    "Columns by which points are told apart; without it those of the PRIMARY KEY but the time.",
+    "Columns that identify a series; by default those of the PRIMARY KEY except the time.",
 );
 const TIME: Opt = Opt::new(
     "time",
@@ -29,9 +29,9 @@ const TOKEN: Opt = Opt::new("token", Opt::SECRET, "API token.");
 const SERVER: Opt = Opt::new(
     "server",
     "'influxdb', 'questdb' or 'victoriametrics'",
-    "Whose rules hold for backslashes in tags and for line ends; without it such values are refused.",
+    "The server whose rules apply to backslashes in tags and to line ends; without it such values are refused.",
 );
-const COMPRESSION: Opt = Opt::new("compression", "'none' or 'gzip'", "Of requests.").or("none");
+const COMPRESSION: Opt = Opt::new("compression", "'none' or 'gzip'", "Compression of requests.").or("none");
 
 pub static ABOUT: About = About {
     name: "influxdb",
@@ -61,15 +61,15 @@ pub static ABOUT: About = About {
     metadata: &[],
 };
 
-/// A table's options.
+/// The parsed options of an InfluxDB table.
 #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "the planner only checks them"))]
 pub struct Parsed {
     pub common: Common,
     pub measurement: Name,
-    /// Positions of columns.
+    /// Column indices of the tags and the time.
     pub tags: Vec<usize>,
     pub time: usize,
-    /// Below the server's address.
+    /// The request path under the server's address.
     pub path: &'static str,
     pub query: Vec<(&'static str, String)>,
     pub token: Option<Template>,
@@ -122,7 +122,7 @@ fn time(table: &Table<'_>, options: &mut Options) -> Result<usize, OptionError> 
     }
 }
 
-/// Without them all rows of a moment would be one point.
+/// The tag columns. Without tags all rows with the same time would be one point.
 fn tags(table: &Table<'_>, time: usize, options: &mut Options) -> Result<Vec<usize>, OptionError> {
     let given = TAGS.read(options, |text| {
         let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
@@ -131,8 +131,8 @@ fn tags(table: &Table<'_>, time: usize, options: &mut Options) -> Result<Vec<usi
     match given {
         Some(tags) => Ok(tags),
         None if table.primary_key.is_empty() => {
-            let what = "option 'tags' is missing, expected columns like 'device, site' by which rows of the same time are told \
-                        apart, or a PRIMARY KEY";
+            let what = "option 'tags' is missing, expected columns like 'device, site' that distinguish rows with the \
+             same time, or a PRIMARY KEY";
             Err(TAGS.error(options, what))
         }
         None => Ok(table
@@ -144,7 +144,7 @@ fn tags(table: &Table<'_>, time: usize, options: &mut Options) -> Result<Vec<usi
     }
 }
 
-/// The path below the server's address, and its query. Each version has its own word for a microsecond.
+/// The request path under the server's address, and its query. Each API version has its own name for microseconds.
 fn path(options: &mut Options, precision: Unit) -> Result<(&'static str, Vec<(&'static str, String)>), OptionError> {
     let [database, bucket, org] = [DATABASE, BUCKET, ORG].map(|opt| opt.take(options));
     if database.is_some() && bucket.is_some() {
@@ -166,7 +166,7 @@ fn path(options: &mut Options, precision: Unit) -> Result<(&'static str, Vec<(&'
     Ok((path, given.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()))
 }
 
-/// Whose reading of the protocol holds.
+/// The server whose interpretation of the line protocol applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Server {
     InfluxDb,
@@ -179,7 +179,7 @@ impl Server {
         [("influxdb", Server::InfluxDb), ("questdb", Server::QuestDb), ("victoriametrics", Server::VictoriaMetrics)];
 }
 
-/// A DOUBLE holds every number of so many digits.
+/// A DOUBLE represents every number with this many digits exactly.
 const DIGITS_MAX: u8 = 15;
 
 /// Whether a column can be a tag or a field. Err: what is wrong with it.

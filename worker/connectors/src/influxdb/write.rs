@@ -1,4 +1,4 @@
-//! The request, and what the server says of its lines.
+//! Builds the write request, and finds the rejected lines in the response.
 
 use super::line::Lines;
 use super::options::Parsed;
@@ -45,11 +45,11 @@ impl Service for Points {
         headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
         let written = gzip.write_all(&rows.bytes).and_then(|()| gzip.finish());
-        written.expect("memory takes all that is written").into()
+        written.expect("writing to memory cannot fail").into()
     }
 
-    /// A server that names a line need not have written the others. They are sent again, and are the same points. After a
-    /// partial write it has them.
+    /// A server that rejects a line may not have written the others. They are sent again, which yields the same points.
+    /// After a partial write the server already has them.
     fn judge(&mut self, rows: &mut Rows, answer: &Answer) -> Outcome {
         if Verdict::of(answer.status) != Verdict::Refused {
             return answer.judge(rows, self.on_refusal);
@@ -70,20 +70,20 @@ impl Service for Points {
     }
 }
 
-/// Which rows an answer is about.
+/// The rows that an error response refers to.
 #[derive(Debug, PartialEq, Eq)]
 enum Blame {
     Row(usize),
-    /// So many, and the others are written.
+    /// This many rows were rejected, and the others are written.
     Count(u64),
     Unknown,
 }
 
-/// `{"line":3}` is QuestDB and InfluxDB 2, `{"data":[{"line_number":3}]}` InfluxDB 3; `partial write: … dropped=2` all
-/// versions of InfluxDB.
+/// Finds the rejected rows. QuestDB and InfluxDB 2 answer `{"line":3}`, InfluxDB 3 `{"data":[{"line_number":3}]}`, and
+/// all versions of InfluxDB `partial write: … dropped=2`.
 fn blame(rows: &Rows, body: &[u8]) -> Blame {
     let said: Value = serde_json::from_slice(body).unwrap_or_default();
-    // A line end within a text is not counted.
+    // Line numbers do not count line breaks inside strings.
     let line = said["line"].as_u64().or_else(|| said["data"][0]["line_number"].as_u64()).unwrap_or_default();
     if (1..=rows.rows()).contains(&line) {
         return Blame::Row(line as usize - 1);
@@ -92,7 +92,7 @@ fn blame(rows: &Rows, body: &[u8]) -> Blame {
     let Some((_, partial)) = text.split_once("partial write") else { return Blame::Unknown };
     let dropped = partial.rsplit_once("dropped=").map_or("", |(_, rest)| rest);
     let digits: String = dropped.chars().take_while(char::is_ascii_digit).collect();
-    // What could not be read is not counted there.
+    // `dropped=` does not count lines that could not be parsed, so assume at least one.
     Blame::Count(digits.parse().unwrap_or(1).clamp(1, rows.rows()))
 }
 

@@ -1,10 +1,11 @@
-//! The rules of the log: which files there are, where the next chunk goes, when it is full, what may be deleted. Pure:
-//! `step(event) -> actions`; [`Journal`](super::Journal) carries them out.
+//! The log's segment index: which files exist, where the next chunk is written, when the log is full, and what may be
+//! deleted. A pure state machine, `step(event) -> actions`; [`Journal`](super::Journal) executes the actions.
 //!
-//! Rules. A record is durable only after a sync that succeeded. After a failed write or sync the file is cut back to what was
-//! durable and never written or synced again: the kernel may have marked its pages clean, so that a second sync would lie.
-//! What was lost had numbers that are given again. Only the newest file has chunks that are not durable: it is synced before the
-//! next one begins. No file with a record at or above the floor is deleted, and the newest durable one stays for its number.
+//! Rules: a record is durable only after a successful sync. After a failed write or sync the file is truncated to its
+//! durable part and never written or synced again: the kernel may have marked its pages clean, so a second sync would
+//! falsely succeed. The numbers of lost records are reused. Only the newest file has chunks that are not durable: it is
+//! synced before the next file begins. The floor is the oldest record that is still needed: no file with a record at or
+//! after it is deleted, and the newest durable file is retained because it has the current record number.
 
 use super::open::Syncs;
 use std::collections::VecDeque;
@@ -18,7 +19,7 @@ pub struct Segment {
     pub bytes: u64,
 }
 
-/// Largest size of a log, and the size at which a new file is started.
+/// Maximum size of a log, and the size at which a new file is started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Size {
     pub limit: u64,
@@ -33,9 +34,9 @@ impl From<u64> for Size {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A closed chunk is to be written.
+    /// A sealed chunk is to be written.
     Chunk { bytes: u64 },
-    /// The chunk was written. `bytes`: including what was written before it.
+    /// The chunk was written. `bytes` includes a file header or mark written before it.
     Written { count: u64, bytes: u64 },
     /// Everything that was written is durable.
     Synced,
@@ -43,7 +44,7 @@ pub enum Event {
     Failed,
     /// The log is to end before record `to`, which is at byte `at` of its file.
     Rewind { to: u64, at: u64 },
-    /// The files were cut in this way.
+    /// The files were truncated as the rewind requested.
     Rewound { to: u64, at: u64 },
     /// Durable records below this number can be deleted.
     Floor(u64),
@@ -57,11 +58,11 @@ pub enum Event {
 pub enum Action {
     /// Sync, and then repeat the event.
     Sync,
-    /// Create a file that begins with this record, and write its head.
+    /// Create a file that begins with this record, and write its header.
     Begin {
         first: u64,
     },
-    /// Write a mark: all records below this number were durable before.
+    /// Write a sync mark, which records that all records before this number are durable.
     Mark {
         durable: u64,
     },
@@ -71,7 +72,7 @@ pub enum Action {
     Full,
     /// A rewind was interrupted: nothing may be written.
     Refuse,
-    /// Cut this file at this byte, and delete all files after it.
+    /// Truncate this file at this byte, and delete all files after it.
     Cut {
         segment: u64,
         bytes: u64,
@@ -90,7 +91,7 @@ pub struct Book {
     durable: u64,
     /// Number of durable bytes in the open file.
     durable_bytes: u64,
-    /// A file without records, whose name the open file gets with its first sync.
+    /// A file without records, which the open file replaces at its first sync.
     replaced: Option<Segment>,
     rewinding: bool,
     floor: u64,
@@ -99,7 +100,7 @@ pub struct Book {
 }
 
 impl Book {
-    /// From the files that were found at the start. They are not written again.
+    /// Builds the index from the files found at startup. They are never appended to.
     pub fn new(segments: Vec<Segment>, size: Size, syncs: Syncs) -> Book {
         let next = segments.last().map_or(0, |last| last.end);
         Book {
@@ -195,8 +196,8 @@ impl Book {
             (last.end, last.bytes) = (self.durable, self.durable_bytes);
             return vec![Action::Cut { segment: last.first, bytes: last.bytes }];
         }
-        // The file has no durable record. If it was to replace another one, that one keeps the number, and is replaced
-        // by the next.
+        // The file has no durable record. If it was meant to replace an empty file, that file still holds the record
+        // number, and the next new file replaces it.
         let first = last.first;
         self.segments.pop_back();
         match self.replaced.take() {
@@ -208,7 +209,7 @@ impl Book {
         }
     }
 
-    /// If everything can be deleted, the log accepts a chunk of any size.
+    /// Whether the chunk exceeds the limit. A log whose records can all be deleted accepts a chunk of any size.
     fn is_full(&self, bytes: u64) -> bool {
         let is_needed = |segment: &Segment| segment.end > self.floor.max(segment.first);
         self.bytes() + bytes > self.size.limit && self.segments.iter().any(is_needed)
@@ -256,7 +257,7 @@ mod tests {
         book.step(Event::Chunk { bytes: CHUNK })
     }
 
-    /// Ten records; with a new file come 30 bytes of head.
+    /// Writes ten records; a new file adds a header of 30 bytes.
     fn write(book: &mut Book) -> Vec<Action> {
         let actions = ask(book);
         let head = if matches!(actions[0], Action::Begin { .. }) { 30 } else { 0 };
@@ -279,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn first_chunk_behind_a_sync_says_so_where_one_sync_covers_many() {
+    fn first_chunk_after_a_batched_sync_gets_a_mark() {
         let mut book = Book::new(vec![], (LIMIT * 64).into(), Syncs::Many);
         assert_eq!(write(&mut book), [Action::Begin { first: 0 }, Action::Write]);
         assert_eq!(write(&mut book), [Action::Write]);
@@ -302,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn full_log_takes_chunks_again_when_the_floor_has_made_room() {
+    fn full_log_accepts_chunks_after_the_floor_frees_space() {
         let mut book = book(&[], LIMIT);
         let mut written = 0;
         while write(&mut book) != [Action::Full] {
@@ -319,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn file_that_was_found_without_a_record_is_replaced_and_not_deleted_from_under_the_next() {
+    fn empty_file_is_replaced_without_deleting_its_successor() {
         for older in [vec![], vec![Segment { first: 3, end: 9, bytes: 100 }]] {
             let empty = Segment { first: 9, end: 9, bytes: 30 };
             let mut book = book(&[&older[..], &[empty]].concat(), LIMIT);
@@ -344,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn rewound_log_takes_chunks_when_the_disk_has_done_it_and_keeps_what_comes_then() {
+    fn rewound_log_accepts_chunks_after_truncation_and_retains_them() {
         let segments = [0, 10, 20].map(|first| Segment { first, end: first + 10, bytes: 100 });
         let mut book = book(&segments, LIMIT);
         assert_eq!(book.step(Event::Floor(15)), [Action::Delete { segment: 0 }]);

@@ -1,13 +1,14 @@
-//! A chunk: records with a common checksum, in the same form in memory, in files and on a link. Pure.
+//! A chunk: records with a common checksum, in the same format in memory, in files and on the wire. No I/O.
 //!
 //! The checksum covers the whole chunk, so that an incomplete write is never read as a record. A chunk without records
-//! is a mark: all records below its number were durable before it was written.
+//! is a sync mark: all records before its number were durable before it was written.
 
 pub(super) const MAGIC: &[u8; 4] = b"EFMc";
-/// Magic number, size of the body, number of the first record, number of records, and checksum of everything else.
+/// Size of a chunk header: magic number, size of the body, number of the first record, number of records, and checksum
+/// of everything else.
 pub const CHUNK_HEAD: usize = 24;
 
-/// The content of a chunk's head.
+/// The parsed header of a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
     /// Length of the whole chunk.
@@ -22,7 +23,7 @@ impl Head {
         self.first.saturating_add(self.count.into())
     }
 
-    /// None: these bytes are not the head of a chunk.
+    /// Parses a header. None: these bytes are not a chunk header.
     pub fn read(head: &[u8]) -> Option<Head> {
         let head = head.get(..CHUNK_HEAD)?;
         let first = u64::from_le_bytes(head[8..16].try_into().ok()?);
@@ -41,7 +42,7 @@ pub fn seal(first: u64, count: u32, body: &[u8]) -> Vec<u8> {
     seal_filled(first, count, bytes)
 }
 
-/// The same without a copy: `bytes` are [`CHUNK_HEAD`] bytes of any content, then the body.
+/// Like [`seal`], without a copy: `bytes` are [`CHUNK_HEAD`] placeholder bytes, then the body.
 pub fn seal_filled(first: u64, count: u32, mut bytes: Vec<u8>) -> Vec<u8> {
     let body = u32::try_from(bytes.len() - CHUNK_HEAD).expect("the owner ends a chunk long before 4 GiB");
     bytes[..4].copy_from_slice(MAGIC);

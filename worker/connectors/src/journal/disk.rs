@@ -1,4 +1,4 @@
-//! The file system as the log uses it. Tests have one that loses what was not synced, and fails on demand.
+//! The file system operations that the log uses. Tests use an implementation that loses unsynced data and fails on demand.
 
 use ef_store::{Lock, sync_directory};
 use std::fs::{File, OpenOptions};
@@ -24,15 +24,15 @@ pub trait Disk {
     fn delete(&mut self, name: &str) -> io::Result<()>;
 }
 
-/// Name of a new file until its first sync: if a crash came before that, a file with its final name would be empty.
+/// Temporary name of a new file until its first sync. Under its final name, a crash before the sync would leave an empty file.
 const BEGUN: &str = "begun";
 
-/// A directory, used by one log at a time.
+/// A locked directory that holds the files of one log.
 #[derive(Debug)]
 pub struct Directory {
     path: PathBuf,
     open: Option<File>,
-    /// The final name of the open file, until it has it.
+    /// The final name of the open file, until it is renamed.
     begun: Option<String>,
     _lock: Lock,
 }
@@ -65,7 +65,7 @@ impl Disk for Directory {
     fn begin(&mut self, name: &str) -> io::Result<()> {
         (self.open, self.begun) = (None, None);
         let path = self.path.join(BEGUN);
-        // A new file, in place of one that was started before.
+        // Remove a temporary file left by an earlier attempt.
         match std::fs::remove_file(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}

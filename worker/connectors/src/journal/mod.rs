@@ -1,8 +1,9 @@
-//! A durable log of numbered records on this worker's disk. A connector keeps there what it has taken and not yet passed on.
+//! A durable log of numbered records on this worker's disk. A connector stores there the data that it has accepted and
+//! not yet passed on.
 //!
-//! Record numbers are dense. Records come in sealed chunks ([`seal`]), and a chunk is checked as a whole. [`Journal`] writes:
-//! any number of chunks, then one sync for all of them; [`book`] decides about files, room and what a failure costs.
-//! [`Reader`] reads what is durable, at its own pace, also from another thread.
+//! Record numbers are consecutive. Records are written in sealed chunks ([`seal`]), and a chunk is checked as a whole.
+//! [`Journal`] writes any number of chunks, then syncs them all at once; [`book`] decides about files, capacity and
+//! recovery from a failed write. [`Reader`] reads the durable records at its own pace, also from another thread.
 
 mod book;
 mod chunk;
@@ -20,7 +21,7 @@ use book::{Action, Book, Event};
 use segment::{SegmentHead, name_of, numbers};
 use std::io;
 
-/// For the simulation of whole fleets, which has its own disks.
+/// The state machine, exported for the fleet simulation, which has its own disks.
 pub mod rules {
     pub use super::book::{Action, Book, Event, Segment};
 }
@@ -39,7 +40,7 @@ pub struct Journal<D> {
     id: u64,
 }
 
-/// The result of a write.
+/// The result of writing a chunk to the log.
 #[derive(Debug)]
 pub enum Written {
     /// The chunk is durable after the next successful sync.
@@ -56,7 +57,7 @@ impl<D: Disk> Journal<D> {
         Self::open_with(disk, id, size.into(), Syncs::Many, &mut |_| {})
     }
 
-    /// Calls `found` with the last file's head and chunks, from which the owner restores its state.
+    /// Like `open`, and calls `found` with the last file's header and chunks, from which the owner restores its state.
     pub fn open_with(
         mut disk: D,
         id: u64,
@@ -68,7 +69,7 @@ impl<D: Disk> Journal<D> {
         Ok((Journal { disk, book: Book::new(segments, size, syncs), id: known.unwrap_or(id) }, opened))
     }
 
-    /// The id in the log's files; without files the one that was given to `open`.
+    /// The id stored in the log's files, or the id given to `open` if there were no files.
     pub fn id(&self) -> u64 {
         self.id
     }
@@ -98,13 +99,13 @@ impl<D: Disk> Journal<D> {
         self.book.bytes()
     }
 
-    /// Writes a closed `chunk` that begins with record [`Self::next`].
+    /// Writes a sealed `chunk` that begins with record [`Self::next`].
     pub fn write(&mut self, chunk: &[u8]) -> Written {
         self.write_with(chunk, &Vec::new)
     }
 
-    /// As `write`. `owner`: the owner's state, stored in the head if a new file begins with this chunk, because older
-    /// files may be deleted. It must have an even number of bytes.
+    /// Like `write`. `owner`: the owner's state, stored in the file header if a new file begins with this chunk,
+    /// because older files may be deleted. It must have an even number of bytes.
     pub fn write_with(&mut self, chunk: &[u8], owner: &dyn Fn() -> Vec<u8>) -> Written {
         let head = Head::read(chunk).filter(|head| head.bytes == chunk.len() && head.count > 0);
         let head = head.expect("the owner seals its chunks, and each has a record");
@@ -200,13 +201,13 @@ impl<D: Disk> Journal<D> {
     /// next record gets this number. After an error nothing can be written until a rewind succeeds or the log is
     /// opened again.
     pub fn rewind(&mut self, to: u64) -> Result<()> {
-        let failed = || format!("log: cannot go back to record {to}");
+        let failed = || format!("log: cannot rewind to record {to}");
         let synced = self.sync();
         if to > self.next() {
             synced.unavailable(failed)?;
         }
         if to < self.first() || to > self.next() {
-            let what = format!("log: it has records {} to {}; none can go back to {to}", self.first(), self.next());
+            let what = format!("log: it has records {} to {}; cannot rewind to {to}", self.first(), self.next());
             return Err(Error::corrupt(what));
         }
         let Some(segment) = self.book.holder(to) else { return self.delete_behind(None).unavailable(failed) };
@@ -218,7 +219,7 @@ impl<D: Disk> Journal<D> {
         Ok(())
     }
 
-    /// The position of the chunk that begins with record `to` in its file.
+    /// The byte offset, within its file, of the chunk that begins with record `to`.
     fn place(&self, segment: u64, to: u64) -> Result<u64> {
         let name = name_of(segment);
         let failed = || format!("log, file `{name}`");
@@ -235,8 +236,7 @@ impl<D: Disk> Journal<D> {
         Ok(at)
     }
 
-    /// Durable records below this number can be deleted. A file that cannot be deleted is tried again with the next
-    /// floor.
+    /// Raises the floor: durable records before this number can be deleted. A failed deletion is retried on the next call.
     pub fn floor(&mut self, floor: u64) -> io::Result<()> {
         while let [Action::Delete { segment }] = self.book.step(Event::Floor(floor))[..] {
             self.disk.delete(&name_of(segment))?;

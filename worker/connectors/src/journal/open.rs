@@ -9,31 +9,31 @@ use super::disk::Disk;
 use super::segment::{self, SegmentHead, name_of, numbers};
 use crate::error::{Code, Context, Error, Result};
 
-/// How many chunks a sync covers, and so which chunk proves that earlier ones were durable.
+/// How many chunks one sync covers. This determines which chunk proves that earlier ones were durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Syncs {
-    /// One chunk: every chunk proves it.
+    /// One chunk per sync: every chunk proves that the earlier ones were durable.
     Each,
-    /// Any number of chunks: a mark proves it, which is written after each sync.
+    /// Any number of chunks per sync: a mark, written after each sync, proves that the earlier ones were durable.
     Many,
 }
 
-/// The content of the newest file.
+/// An item read from the newest file when the log is opened.
 pub enum Found<'a> {
-    /// The owner's state in the file's head.
+    /// The owner's state in the file header.
     Head(&'a [u8]),
     Chunk(&'a [u8]),
 }
 
-/// A report about an opened log.
+/// Statistics from opening a log: truncated bytes and number of files.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Opened {
-    /// Number of removed bytes.
+    /// Number of bytes removed from an incomplete end.
     pub cut: u64,
     pub files: usize,
 }
 
-/// The log's files, and its id if there are any.
+/// Returns the log's files, and its id if there are any.
 pub fn open<D: Disk>(
     disk: &mut D,
     syncs: Syncs,
@@ -46,7 +46,7 @@ pub fn open<D: Disk>(
     for (at, first) in firsts.iter().copied().enumerate() {
         match segment::head(disk, first) {
             Ok(head) => heads.push(head),
-            // The head of the last file was never written, so none of its records was durable.
+            // The header of the last file was never written, so none of its records was durable.
             Err(error) if error.code == Code::Corrupt && at + 1 == firsts.len() => {
                 cut += disk.length(&name_of(first)).unavailable(failed)?;
                 disk.delete(&name_of(first)).unavailable(failed)?;
@@ -57,7 +57,7 @@ pub fn open<D: Disk>(
     firsts.truncate(heads.len());
     if let Some(other) = heads.windows(2).find(|pair| pair[0].0.log != pair[1].0.log) {
         let name = name_of(other[1].0.first);
-        return Err(Error::corrupt(format!("log: file `{name}` is of another log than those before it")));
+        return Err(Error::corrupt(format!("log: file `{name}` belongs to another log than the files before it")));
     }
     let mut segments = Vec::with_capacity(heads.len());
     for (at, first) in firsts.iter().copied().enumerate() {
@@ -106,7 +106,8 @@ fn scan<D: Disk>(disk: &D, last: &mut Segment, mut at: u64, syncs: Syncs, found:
     Ok(())
 }
 
-/// A number above `expected`, if any complete chunk in these bytes proves that records below this number were durable.
+/// A record number greater than `expected`, if a complete chunk in these bytes proves that the records before that
+/// number were durable.
 fn durable_in(bytes: &[u8], expected: u64, syncs: Syncs) -> Option<u64> {
     memchr::memmem::find_iter(bytes, chunk::MAGIC).find_map(|at| {
         let head = Head::read(&bytes[at..])?;

@@ -22,7 +22,7 @@ impl Reader {
 
     /// The chunk with record `next`. The caller makes sure that it is durable, and not removed by a rewind meanwhile.
     pub fn chunk(&mut self, next: u64) -> Result<Vec<u8>> {
-        // Sequential reads keep the file open. It ends where the next one begins.
+        // Sequential reads keep the file open. At its end, the second pass seeks to the next file.
         for fresh in [false, true] {
             // If another file begins with this record, it is the valid one: the end of the previous file may come from
             // a failed write. A file that was deleted by a rewind can be read as long as it is open.
@@ -65,7 +65,7 @@ impl Reader {
         Ok(())
     }
 
-    /// None: the file ends before this record, or is damaged.
+    /// Reads the chunk with record `next` from the open file. None: the file ends before this record, or is damaged.
     fn read(&mut self, next: u64) -> Result<Option<Vec<u8>>> {
         let Some((file, name, at, first)) = &mut self.open else { return Ok(None) };
         let failed = || format!("log `{}`, file `{name}`", self.directory.display());

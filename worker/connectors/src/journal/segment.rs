@@ -1,4 +1,4 @@
-//! A file of the log: its name is the number of its first record, and its head has the log's id.
+//! A segment file of the log: its name is the number of its first record, and its header has the log's id.
 
 use super::disk::{self, Disk};
 use crate::error::{Context, Error, Result};
@@ -8,15 +8,15 @@ use std::path::Path;
 
 const MAGIC: &[u8; 4] = b"EFMs";
 const VERSION: u16 = 1;
-/// Magic number, version, id of the log, number of the first record, and half the length of the owner's state, which
-/// follows with a checksum.
+/// Size of the fixed header: magic number, version, log id, number of the first record, and half the length of the
+/// owner's state. That state and a checksum follow.
 const FIXED: usize = 26;
 const SUFFIX: &str = ".log";
 
 /// Largest size of the owner's state: two bytes for each packet id of MQTT.
 const OWNER_MAX: usize = 2 * 65_536;
 
-/// Largest size of a head.
+/// Maximum size of a file header.
 pub const SEGMENT_FRONT: usize = FIXED + OWNER_MAX + 4;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +43,8 @@ impl SegmentHead {
         out
     }
 
-    /// The head and its length. `front`: the first [`SEGMENT_FRONT`] bytes of the file, or all if there are fewer.
+    /// Parses the header, and returns it with its length. `front`: the first [`SEGMENT_FRONT`] bytes of the file, or
+    /// all if there are fewer.
     pub fn read(front: &[u8]) -> Option<(SegmentHead, u64)> {
         let head = front.get(..FIXED)?;
         if !head.starts_with(MAGIC) || head[4..6] != VERSION.to_le_bytes() {
@@ -61,7 +62,7 @@ impl SegmentHead {
     }
 }
 
-/// The head of the file that begins with this record, and its length.
+/// The header of the file that begins with this record, and its length.
 pub fn head<D: Disk>(disk: &D, first: u64) -> Result<(SegmentHead, u64)> {
     let name = name_of(first);
     let front = disk.read(&name, 0, SEGMENT_FRONT).unavailable(|| format!("log, file `{name}`"))?;

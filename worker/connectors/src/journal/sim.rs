@@ -21,13 +21,13 @@ struct SimFile {
 struct Platter {
     files: BTreeMap<String, SimFile>,
     open: Option<String>,
-    /// The open file, before it has its name.
+    /// The open file, before it has its final name.
     begun: Option<SimFile>,
     /// The next append or sync fails.
     fail_next: bool,
     /// Size of the disk; None: unlimited.
     size: Option<usize>,
-    /// Any call may fail, sometimes after it has done its work.
+    /// If set, any call may fail, sometimes after it has taken effect.
     flaky: Option<SmallRng>,
     /// A sync reports success, but does nothing.
     lying: bool,
@@ -38,7 +38,7 @@ struct Platter {
 }
 
 impl Platter {
-    /// Whether a call does its work, and what it returns.
+    /// Decides whether a call takes effect, and what it returns.
     fn fate(&mut self) -> (bool, io::Result<()>) {
         let Some(chance) = &mut self.flaky else { return (true, Ok(())) };
         if chance.random_bool(0.9) { (true, Ok(())) } else { (chance.random(), Err(io::Error::other("EIO"))) }
@@ -74,7 +74,7 @@ impl SimDisk {
         self.0.borrow_mut().lying = true;
     }
 
-    /// A power failure: of the unsynced bytes any first part remains, perhaps with a changed byte.
+    /// Simulates a power failure: a random prefix of the unsynced bytes remains, perhaps with a changed byte.
     pub fn crash(&self, random: &mut SmallRng) {
         for file in self.0.borrow_mut().files.values_mut() {
             let kept = random.random_range(file.synced..=file.bytes.len());
@@ -88,7 +88,7 @@ impl SimDisk {
         self.kill();
     }
 
-    /// The process is killed, but the kernel keeps what was written.
+    /// Simulates a killed process: the kernel keeps what was written.
     pub fn kill(&self) {
         let mut platter = self.0.borrow_mut();
         platter.poisoned.clear();
@@ -103,7 +103,7 @@ impl SimDisk {
         file[at] ^= 1;
     }
 
-    /// Adds a file as another version has written it.
+    /// Adds a file with these bytes, as if another version had written it.
     pub fn put(&self, first: u64, bytes: Vec<u8>) {
         let synced = bytes.len();
         self.0.borrow_mut().files.insert(name_of(first), SimFile { bytes, synced });

@@ -1,7 +1,7 @@
-//! The log against a naive model, over a disk that forgets what was not synced, tears it, and fails at every call: what was
-//! durable is there after any crash, what was rewound is not, and what else is there was written once.
+//! Checks the log against a naive model, on a disk that loses or tears unsynced data and may fail at every call.
+//! Durable records survive any crash, rewound records do not, and any other record was written once.
 //!
-//! Negative control: a disk that only says that it has synced must be caught.
+//! Negative control: a disk that only pretends to sync must be caught.
 
 use super::sim::SimDisk;
 use super::*;
@@ -12,10 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const LIMIT: u64 = 512 << 10;
 
-/// What a log does wrong.
+/// Err describes how the log has violated the model.
 type Checked = std::result::Result<(), String>;
 
-/// The id that a test gives a chunk stands in front of its body.
+/// Builds a chunk whose body starts with a test id.
 fn chunk_of(first: u64, count: u32, id: u32, filler: usize) -> Vec<u8> {
     let mut content = id.to_le_bytes().to_vec();
     content.resize(4 + filler, id as u8);
@@ -31,11 +31,11 @@ fn read(chunk: &[u8]) -> (u64, (u32, u32)) {
 struct Model {
     /// First record → number of records, id.
     chunks: BTreeMap<u64, (u32, u32)>,
-    /// Chunks that may be there after a crash, or not.
+    /// Chunks that may or may not survive a crash.
     loose: BTreeSet<u32>,
     durable: u64,
     floor: u64,
-    /// The log's, once something was durable.
+    /// The log's id, once something was durable.
     log: Option<u64>,
 }
 
@@ -104,7 +104,7 @@ impl World {
         Ok(())
     }
 
-    /// What the log says of itself is taken over, and must be possible.
+    /// Copies the state that the log reports into the model, after checking that it is possible.
     fn follow(&mut self) {
         let journal = self.journal.as_ref().expect("it is open");
         let (next, durable) = (journal.next(), journal.durable());
@@ -140,16 +140,16 @@ impl World {
         let to = places[self.random.random_range(places.len().saturating_sub(40)..places.len())];
         let files = numbers(&self.disk).map_or(0, |files| files.len());
         let mut result = self.journal().rewind(to);
-        // Either way what comes from `to` on may be gone.
+        // Whether or not the rewind succeeds, records from `to` on may be gone.
         let lost = self.model.chunks.split_off(&to);
         self.model.loose.extend(lost.values().map(|(_, id)| *id));
         self.model.durable = self.model.durable.min(to);
         if result.is_err() {
             self.failed += 1;
             self.disk.flaky(None);
-            // What was not durable may be lost.
+            // Records that were not durable may be lost.
             let to = to.min(self.journal().next());
-            // Whether it is taken depends on how far the rewind has come. It is not synced.
+            // Whether the chunk is accepted depends on how far the rewind got. It is not synced.
             let chunk = chunk_of(self.journal().next(), 1, self.chunks, 0);
             let _ = self.journal().write(&chunk);
             self.model.loose.insert(self.chunks);
@@ -206,7 +206,7 @@ impl World {
 }
 
 #[test]
-fn what_was_durable_is_there_after_any_failure_and_what_was_rewound_is_not() {
+fn durable_records_survive_any_failure_and_rewound_ones_do_not() {
     let (mut full, mut failed, mut rewound) = (0, 0, 0);
     for seed in 0..300 {
         let mut world = World::new(seed);
@@ -217,7 +217,7 @@ fn what_was_durable_is_there_after_any_failure_and_what_was_rewound_is_not() {
 }
 
 #[test]
-fn disk_that_only_says_that_it_has_synced_is_caught() {
+fn disk_that_only_pretends_to_sync_is_caught() {
     let caught = (0..50).filter(|seed| {
         let mut world = World::new(*seed);
         world.disk.lie();
@@ -252,14 +252,14 @@ fn damage_of_durable_records_is_an_error_with_their_numbers_and_a_torn_batch_is_
     assert_eq!(open(&disk).expect("its end is torn").next(), 4);
     let disk = SimDisk::default();
     drop(six_records(&disk));
-    // The second batch: behind it stand a mark and the last one.
+    // Damage the second batch, which is followed by a mark and the last batch.
     disk.damage(0, 2 * chunk + CHUNK_HEAD + 1);
     let error = open(&disk).err().expect("it is damaged");
     assert!(error.message.contains("records 3 to 3 were durable"), "{error}");
 }
 
 #[test]
-fn rewind_to_what_is_no_place_between_two_chunks_is_refused_and_changes_nothing() {
+fn rewind_off_a_chunk_boundary_is_refused_and_changes_nothing() {
     let disk = SimDisk::default();
     let mut journal = six_records(&disk);
     assert!(matches!(journal.write(&chunk_of(6, 5, 6, 0)), Written::Ok));
@@ -298,7 +298,7 @@ fn reader_beside_the_writer_gets_what_is_durable_over_rewinds_and_deleted_files(
                 next = first + u64::from(read(expected).1.0);
             }
             if random.random_bool(0.05) {
-                // Also over what was read: then the reader goes back too.
+                // The rewind may also remove records that were read; then the reader rewinds too.
                 let last = written.range(journal.first()..).rev().take(20);
                 let to = *last.choose(&mut random).expect("some").0;
                 journal.rewind(to).expect("a chunk begins there");
@@ -319,7 +319,7 @@ fn disk_that_is_full_now_and_then_costs_time_and_no_record() {
         let mut journal = open(&disk).expect("an empty disk");
         let (mut expected, mut floor) = (Vec::new(), 0);
         for id in 0..300 {
-            // As its owner does on a full disk: what was written before is not to be lost with this chunk.
+            // Sync first, as an owner does on a full disk, so that earlier records are not lost with this chunk.
             journal.sync().expect("that takes no room");
             let chunk = chunk_of(journal.next(), random.random_range(1..4), id, random.random_range(0..20_000));
             loop {

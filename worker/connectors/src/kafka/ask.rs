@@ -1,4 +1,4 @@
-//! Requests of a source to its brokers, each repeated until a broker responds or the table's timeout has passed.
+//! Metadata and offset requests of a source to its brokers, each retried until a broker responds or the table's timeout expires.
 
 use super::client::{self, Context};
 use super::position::Partition;
@@ -18,7 +18,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// A call blocks for this time, and is then repeated unless the error is permanent.
+/// A call blocks for this time, and is then retried unless the error is permanent.
 const SLICE: Duration = Duration::from_secs(1);
 const QUICK: Duration = Duration::from_millis(100);
 
@@ -30,7 +30,7 @@ pub fn list(of: &[Partition], at: Offset) -> KafkaResult<TopicPartitionList> {
     Ok(list)
 }
 
-/// A client for these requests.
+/// A Kafka client for metadata and offset requests.
 pub struct Ask<'a> {
     pub client: Client,
     pub bootstrap: &'a str,
@@ -39,7 +39,7 @@ pub struct Ask<'a> {
 }
 
 impl<'a> Ask<'a> {
-    /// `name`: `table "t"`. `server` is told whether the brokers respond.
+    /// `name`: the prefix of messages, like `table "t"`. `server` reports whether the brokers respond.
     pub fn new(
         options: &'a KafkaSource,
         secrets: &Secrets,
@@ -75,7 +75,7 @@ impl<'a> Ask<'a> {
                 }
                 Err(error) => error,
             };
-            // The reasons of errors are in the queue of events.
+            // Drain the event queue, which holds the causes of errors.
             while self.client.poll(Duration::ZERO).is_some() {}
             let last = self.client.context().last();
             let hopeless = last.as_ref().is_some_and(|report| client::is_refusal(report.code));
@@ -91,7 +91,7 @@ impl<'a> Ask<'a> {
         }
     }
 
-    /// The ids of topics, from brokers that have them.
+    /// The ids of these topics, if the brokers support topic ids.
     pub fn ids(&self, topics: &BTreeSet<&str>) -> Result<BTreeMap<String, TopicId>> {
         let Some(first) = topics.first() else { return Ok(BTreeMap::new()) };
         let turn = Cell::new(0);
@@ -109,8 +109,8 @@ impl<'a> Ask<'a> {
         self.patiently(&format!("topic \"{first}\""), asked)
     }
 
-    /// The first offset, the end (of the committed records, if only these are read), or the first record at a time or
-    /// later; the end, if there is no such record.
+    /// Looks up an offset in each partition: the first, the end (of the committed records, if only these are read), or
+    /// that of the first record at or after a timestamp (the end, if there is no such record).
     pub fn offsets(&self, of: &[Partition], at: Offset) -> Result<Vec<i64>> {
         if of.is_empty() {
             return Ok(Vec::new());
@@ -138,7 +138,7 @@ impl<'a> Ask<'a> {
             (false, Offset::Offset(_)) => self.offsets(&late, Offset::End)?,
             (false, _) => {
                 let of = &late[0];
-                let what = format!("topic {} partition {}: the broker told no offset", of.topic, of.number);
+                let what = format!("topic {} partition {}: the broker returned no offset", of.topic, of.number);
                 return Err(Error::new(Code::Unavailable, what));
             }
         }

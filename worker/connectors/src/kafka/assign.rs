@@ -1,6 +1,6 @@
 //! Which subtask reads which partition: a pure function, so that subtasks agree without communication.
 //!
-//! As in Flink, the partitions of a topic are assigned in turn, starting at a subtask that depends on the topic's
+//! As in Flink, the partitions of a topic are assigned round-robin, starting at a subtask that depends on the topic's
 //! name: many topics with one partition are spread over the subtasks.
 
 /// The subtask of `parallelism` that reads the partition.
@@ -25,7 +25,7 @@ mod tests {
             java_hash("naïve→😀"),
             "naïve→😀".encode_utf16().fold(0, |h: u32, u| h.wrapping_mul(31).wrapping_add(u as u32))
         );
-        // (99162322 * 31 & 0x7fffffff) % 4
+        // Flink's formula for the first owner: (99162322 * 31 & 0x7fffffff) % 4
         let start = ((99_162_322u64 * 31) & 0x7fff_ffff) % 4;
         for partition in 0..9 {
             assert_eq!(owner("hello", partition, 4) as u64, (start + partition as u64) % 4);

@@ -1,7 +1,7 @@
 //! Turns a table's properties into librdkafka's configuration, and its errors into messages for the user.
 //!
-//! What librdkafka reports while it runs is logged, a few lines a minute. The last report is kept, because it is the
-//! reason behind a "timed out".
+//! librdkafka's log and error callbacks are logged, at most a few lines a minute. The last error is retained, because
+//! it is the cause of a later "timed out".
 
 use crate::error::{Code, Error, Result};
 use crate::secrets::Secrets;
@@ -28,7 +28,7 @@ pub fn config(client: &KafkaClient, of: For, secrets: &Secrets) -> Result<Client
     config.set_log_level(RDKafkaLogLevel::Warning);
     config.set("bootstrap.servers", &client.bootstrap);
     config.set("client.id", "edgeflow");
-    // Idle connections that are closed are not logged, topics are not created, and the brokers get no metrics.
+    // Do not log closed idle connections, do not create topics, and do not push metrics to the brokers.
     config.set("log.connection.close", "false");
     config.set("allow.auto.create.topics", "false");
     config.set("enable.metrics.push", "false");
@@ -47,18 +47,16 @@ pub fn config(client: &KafkaClient, of: For, secrets: &Secrets) -> Result<Client
     Ok(config)
 }
 
-/// The error for a client that could not be created. It has no values, because one may be a secret.
+/// The error for a client that could not be created. It quotes no property values, because one may be a secret.
 pub fn not_created(error: &KafkaError) -> Error {
     match error {
-        KafkaError::ClientConfig(_, _, key, _) => {
-            Error::invalid(format!("'properties.{key}' has a value that it cannot have"))
-        }
+        KafkaError::ClientConfig(_, _, key, _) => Error::invalid(format!("'properties.{key}' has an invalid value")),
         KafkaError::ClientCreation(reason) => Error::invalid(format!("the Kafka client cannot start: {reason}")),
         other => Error::invalid(format!("the Kafka client cannot start: {other}")),
     }
 }
 
-/// The error of a call about `what` (`topic "t"`, `group "g"`).
+/// Converts the error of a call about `what` (`topic "t"`, `group "g"`) into a message for the user.
 pub fn explain(error: &KafkaError, what: &str, bootstrap: &str, last: Option<&Report>) -> Error {
     match error.rdkafka_error_code() {
         Some(code) => explain_code(code, what, bootstrap, last),
@@ -73,7 +71,7 @@ pub fn explain_code(code: RDKafkaErrorCode, what: &str, bootstrap: &str, last: O
             Error::new(Code::NotFound, format!("{what} does not exist at {bootstrap}"))
         }
         E::UnknownPartition => Error::new(Code::NotFound, format!("{what} has no such partition at {bootstrap}")),
-        E::InvalidTopic => Error::invalid(format!("{what}: the broker takes no topic of this name")),
+        E::InvalidTopic => Error::invalid(format!("{what}: the broker rejects this topic name")),
         E::TopicAuthorizationFailed
         | E::GroupAuthorizationFailed
         | E::ClusterAuthorizationFailed
@@ -95,7 +93,7 @@ pub fn explain_code(code: RDKafkaErrorCode, what: &str, bootstrap: &str, last: O
     }
 }
 
-/// Whether no broker responded. The last report may have the reason.
+/// Whether the code means that no broker responded. The last reported error may have the cause.
 pub fn is_silence(code: RDKafkaErrorCode) -> bool {
     use RDKafkaErrorCode as E;
     matches!(
@@ -129,7 +127,7 @@ pub fn because(last: Option<&Report>) -> String {
     last.map_or(String::new(), |report| format!(": {}", report.reason))
 }
 
-/// The last report of librdkafka.
+/// An error that librdkafka has reported through its callback.
 #[derive(Clone, Debug)]
 pub struct Report {
     pub code: RDKafkaErrorCode,
@@ -139,7 +137,7 @@ pub struct Report {
 /// librdkafka's callbacks. They run on the thread that polls the client.
 #[derive(Default)]
 pub struct Context {
-    /// `table "t"`: the beginning of each log line.
+    /// The prefix of each log line, like `table "t"`.
     name: String,
     /// Milliseconds since the epoch, set by the thread that polls.
     now_ms: AtomicI64,
@@ -162,12 +160,12 @@ impl Context {
         lock(&self.last).clone()
     }
 
-    /// Errors of connections and requests so far.
+    /// Number of connection and request errors so far.
     pub fn errors(&self) -> u64 {
         self.errors.load(Ordering::Relaxed)
     }
 
-    /// Failed commits of offsets to the consumer group.
+    /// Number of failed offset commits to the consumer group.
     pub fn commit_failures(&self) -> u64 {
         self.commit_failures.load(Ordering::Relaxed)
     }
@@ -182,17 +180,19 @@ impl Context {
         }
     }
 
-    /// The offsets of a checkpoint could not be committed to the group.
+    /// Counts and logs that the offsets of a checkpoint could not be committed to the group.
     pub fn commit_failed(&self, error: &KafkaError) {
         self.commit_failures.fetch_add(1, Ordering::Relaxed);
-        self.warn(&format!("the group was not told the offsets of a checkpoint (they are safe in it): {error}"));
+        self.warn(&format!(
+            "the offsets of a checkpoint were not committed to the group (they are safe in it): {error}"
+        ));
     }
 
     pub fn trouble(&self, code: RDKafkaErrorCode, reason: &str) {
         self.errors.fetch_add(1, Ordering::Relaxed);
         let report = Report { code, reason: reason.to_owned() };
         let mut last = lock(&self.last);
-        // "All brokers are down" follows after the actual reason.
+        // "All brokers are down" follows the actual cause, and must not replace it.
         if code != RDKafkaErrorCode::AllBrokersDown || last.is_none() {
             *last = Some(report);
         }
@@ -221,7 +221,7 @@ impl ClientContext for Context {
 impl ConsumerContext for Context {
     fn commit_callback(&self, result: KafkaResult<()>, _: &TopicPartitionList) {
         let Err(error) = result else { return };
-        // All offsets were committed before.
+        // All offsets were already committed.
         if error.rdkafka_error_code() == Some(RDKafkaErrorCode::NoOffset) {
             return;
         }
@@ -238,7 +238,7 @@ struct Allowance {
 }
 
 impl Allowance {
-    /// Whether a line may be written, and how many were left out before it.
+    /// Whether a line may be logged, and if so, how many lines were suppressed before it.
     fn take(&mut self, now_ms: i64) -> Option<u64> {
         let minute = now_ms.div_euclid(60_000);
         if minute != self.minute {
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_looked_up_and_a_login_is_taken_apart() {
+    fn secrets_are_resolved_and_jaas_login_is_parsed() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let jaas = "PlainLoginModule required username=\"u\" password=\"p w\";\n";
         std::fs::write(directory.path().join("login"), jaas).expect("it is ours");
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_what_was_asked_of_whom_and_why_it_failed() {
+    fn errors_name_request_broker_and_cause() {
         let refused = Report { code: RDKafkaErrorCode::BrokerTransportFailure, reason: "Connection refused".into() };
         let login = Report { code: RDKafkaErrorCode::Authentication, reason: "wrong password".into() };
         for (code, last, expected) in [
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn noise_is_cut_and_its_amount_is_told() {
+    fn log_lines_are_rate_limited_and_suppressed_ones_counted() {
         let mut allowance = Allowance::default();
         let written = (0..100).filter(|_| allowance.take(61_000).is_some()).count();
         assert_eq!(written, LINES_A_MINUTE as usize);

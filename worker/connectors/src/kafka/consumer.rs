@@ -1,5 +1,5 @@
-//! Creates the client that reads: the queues of all partitions share the memory of a subtask, and each partition is
-//! read from its position.
+//! Creates the Kafka consumer: the queues of all partitions share the memory budget of a subtask, and each partition is
+//! read from its stored position.
 
 use super::client::{self, Context};
 use super::position::{Partition, Progress};
@@ -68,9 +68,8 @@ pub fn connect(
 
 /// Starts to read partitions.
 pub fn assign(client: &Client, partitions: &[(&Partition, Progress)], reset: Option<KafkaReset>) -> Result<()> {
-    // With the leader epoch librdkafka notices that records were lost after they had been read. It must not get the
-    // epoch if the topic may have been replaced and a reset is allowed: it would then continue at the end of the new
-    // topic.
+    // With the leader epoch, librdkafka detects that records were lost after they had been read. Omit the epoch if the
+    // topic may have been replaced and a reset is allowed: librdkafka would then continue at the end of the new topic.
     let is_sure = |of: &Progress| of.topic.is_some() || reset.is_none();
     let epoch = |of: &Progress| of.leader_epoch.filter(|_| is_sure(of));
     let all: Vec<_> = partitions.iter().map(|(of, at)| (*of, Progress { leader_epoch: epoch(at), ..*at })).collect();
@@ -83,7 +82,7 @@ pub fn assign(client: &Client, partitions: &[(&Partition, Progress)], reset: Opt
 /// Continues at other offsets in partitions that are being read. Records that were already fetched are dropped.
 pub fn seek(client: &Client, partitions: &[(&Partition, Progress)]) -> Result<()> {
     let sought = client.seek_partitions(list(partitions)?, Duration::ZERO);
-    sought.map(drop).internal(|| "partitions cannot be read from elsewhere".into())
+    sought.map(drop).internal(|| "cannot seek in partitions".into())
 }
 
 fn list(partitions: &[(&Partition, Progress)]) -> Result<TopicPartitionList> {

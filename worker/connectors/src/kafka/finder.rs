@@ -1,13 +1,14 @@
-//! Looks for partitions and for the offsets between which they are read, on a thread of its own: every question may
-//! have to wait for a broker, and a task must not.
+//! Partition discovery: finds the partitions and the offsets between which they are read. It runs on its own thread,
+//! because every request may block on a broker, and a task must not.
 //!
-//! It has a client of its own, for as long as it looks; reading has another, made when it is known for how many
-//! partitions. The first look must succeed within the time limit of the table's properties. Later ones that fail are
-//! told in the log, and done again at the next interval. When the client that reads has trouble, the finder asks whether
-//! the brokers are there, until they are: a topic without new records does not tell.
+//! Discovery uses its own client, only while it runs; the consumer is created later, when the number of partitions is
+//! known. The first discovery must succeed within the timeout in the table's properties. Later failures are logged, and
+//! retried at the next interval. When the consumer reports an error, this thread probes the brokers until they respond,
+//! because a topic without new records would not show that they have recovered.
 //!
-//! Each look also tells whether the topics are still those that have been read. Offsets mean nothing in another topic
-//! of the same name: it is read from where 'auto.offset.reset' says, and without that it is an error.
+//! Each discovery also checks whether the topics are still the ones that were read. Offsets are meaningless in a
+//! recreated topic of the same name: it is read from the position that 'auto.offset.reset' sets, and without that
+//! option it is an error.
 
 use super::ask::{Ask, list};
 use super::assign;
@@ -27,18 +28,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
-/// A new topic may still be unknown to some brokers.
+/// Attempts to find a topic: a new topic may still be unknown to some brokers.
 const TRIES: usize = 4;
 const TRY_AGAIN: Duration = Duration::from_millis(500);
 
 /// Pause before brokers that did not respond are asked again.
 const AWAY: Duration = Duration::from_secs(2);
 
-/// What the finder reports to the source.
+/// A result of partition discovery, sent to the source.
 pub enum Answer {
     /// New partitions of this subtask. The first report, which may be empty, completes the start.
     Found(BTreeMap<Partition, Progress>),
-    /// Partitions that are being read, but whose topics were deleted and created again: they start here.
+    /// Partitions that are being read, but whose topics were deleted and recreated, with their new start offsets.
     Anew(BTreeMap<Partition, Progress>),
     /// The first discovery failed, or a topic was replaced. No further report follows.
     Failed(Error),
@@ -47,7 +48,7 @@ pub enum Answer {
 pub struct Finder {
     pub options: KafkaSource,
     pub secrets: Secrets,
-    /// `table "t"`
+    /// The prefix of messages, like `table "t"`.
     pub name: String,
     pub index: u32,
     pub parallelism: u32,
@@ -57,7 +58,7 @@ pub struct Finder {
     pub server: Reporter,
 }
 
-/// The topics of a table.
+/// The topics that a table reads: a list of names, or a pattern.
 pub enum Topics {
     Names(Vec<String>),
     Pattern(Regex),
@@ -85,8 +86,7 @@ impl Topics {
 }
 
 impl Finder {
-    /// Runs until the source is dropped, which disconnects `gone`. A message on `gone` reports trouble of the reading
-    /// client.
+    /// Runs until the source is dropped, which disconnects `gone`. A message on `gone` signals an error of the consumer.
     pub fn run(self, answers: &SyncSender<Answer>, gone: &Receiver<()>) {
         let mut known = match self.first(gone) {
             Ok(found) => {
@@ -137,12 +137,12 @@ impl Finder {
                         return;
                     }
                 }
-                // The source must stop reading.
+                // A topic was replaced and cannot be reset, so the source must stop reading.
                 Err(error) if error.code == Code::Conflict => {
                     let _ = answers.send(Answer::Failed(error));
                     return;
                 }
-                // At most once per interval.
+                // Logged at most once per discovery interval.
                 Err(error) => tracing::warn!("{}: looking for new partitions failed: {}", self.name, error.message),
             }
         }
@@ -152,7 +152,7 @@ impl Finder {
         Ask::new(&self.options, &self.secrets, &self.name, self.now_ms, &self.server)
     }
 
-    /// Whether each partition that this subtask reads has a broker. Reports an obstacle if not.
+    /// Whether each partition that this subtask reads has a leader. Reports a stall reason if not.
     fn finds_brokers(&self) -> bool {
         // For several topics the metadata of all topics is requested.
         let only = match &self.options.topics {
@@ -168,12 +168,12 @@ impl Finder {
             without.map(|of| Partition::new(topic.name(), of.id()))
         });
         let Some(Partition { topic, number }) = leaderless.find(|of| self.owns(of)) else { return true };
-        let what = format!("Kafka: topic \"{topic}\": the broker of partition {number} is away");
+        let what = format!("Kafka: topic \"{topic}\": the broker of partition {number} is unreachable");
         self.server.meets(ObstacleKind::Server, what);
         false
     }
 
-    /// All partitions of this subtask, with the offsets between which they are read.
+    /// The first discovery: all partitions of this subtask, with the offsets between which they are read.
     fn first(&self, gone: &Receiver<()>) -> Result<BTreeMap<Partition, Progress>> {
         let ask = self.ask()?;
         let topics = Topics::new(&self.options.topics)?;
@@ -208,7 +208,7 @@ impl Finder {
         if unbounded {
             found.values_mut().for_each(|progress| progress.end = None);
         } else {
-            // The ends were set at the first start, and stay.
+            // End offsets are determined at the first start and never change.
             let open: Vec<Partition> =
                 found.iter().filter(|(_, progress)| progress.end.is_none()).map(|(of, _)| of.clone()).collect();
             for (of, end) in open.iter().zip(self.ends(&ask, &open)?) {
@@ -218,7 +218,7 @@ impl Finder {
         Ok(found)
     }
 
-    /// New partitions, from their beginning, and known ones whose topic was replaced.
+    /// A later discovery. Returns the new partitions, from their beginning, and the known ones whose topic was replaced.
     fn again(&self, known: &mut BTreeMap<Partition, Option<TopicId>>) -> Result<[BTreeMap<Partition, Progress>; 2]> {
         let ask = self.ask()?;
         let topics = Topics::new(&self.options.topics)?;
@@ -246,7 +246,7 @@ impl Finder {
         let ids = ask.ids(&found.keys().map(|of| of.topic.as_str()).collect())?;
         let mut anew = Vec::new();
         for (of, progress) in found.iter_mut() {
-            // A missing topic may come back.
+            // A missing topic may reappear.
             let Some(id) = ids.get(&of.topic).copied() else { continue };
             if progress.topic.replace(id).is_some_and(|before| before != id) {
                 anew.push(of.clone());
@@ -261,7 +261,7 @@ impl Finder {
             );
             return Err(Error::new(Code::Conflict, what));
         };
-        tracing::warn!("{}: topic {} has been deleted and made again; it is read anew", self.name, first.topic);
+        tracing::warn!("{}: topic {} has been deleted and made again; its offsets are reset", self.name, first.topic);
         // The new topic may have fewer partitions.
         let (there, gone): (Vec<_>, Vec<_>) = anew.into_iter().partition(|of| listed.contains(of));
         found.retain(|of, _| !gone.contains(of));
@@ -372,7 +372,7 @@ impl Finder {
         Ok(of.iter().map(|of| given(of).unwrap_or_else(|| rest.next().expect("one for each"))).collect())
     }
 
-    /// The group's committed offsets. Where there are none, the beginning or the end, if the table allows it.
+    /// The group's committed offsets. A partition without one starts at its beginning or end, if the table allows a reset.
     fn committed(&self, ask: &Ask, of: &[Partition], reset: Option<KafkaReset>) -> Result<Vec<i64>> {
         if of.is_empty() {
             return Ok(Vec::new());

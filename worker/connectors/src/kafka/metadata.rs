@@ -1,4 +1,4 @@
-//! METADATA columns: what a record carries besides its value, one value a row.
+//! METADATA columns: the properties of a Kafka record other than its value, one value per row.
 
 use super::queue::{Record, TimestampType};
 use crate::error::{Error, Result};
@@ -88,7 +88,7 @@ impl Metadata {
     }
 }
 
-/// The last one of several headers with the same name counts, as in Flink.
+/// Of several headers with the same name the last one wins, as in Flink.
 fn headers(column: &mut Column, record: &Record<'_>) {
     let mut all: Vec<(Vec<u8>, Option<Vec<u8>>)> = Vec::new();
     record.headers(|name, value| {

@@ -1,10 +1,10 @@
-//! Tables in Apache Kafka, over librdkafka.
+//! Tables in Apache Kafka, using librdkafka.
 //!
-//! `client` makes a client of a table's properties and says in clear words what went wrong with it. The source:
-//! `assign` deals partitions to subtasks, `position` is what a checkpoint keeps, `topic` tells a topic from another one
-//! of the same name, `finder` looks for partitions and offsets on a thread of its own (`ask` waits for the answers),
-//! `consumer` begins to read, `queue` takes records out of librdkafka, `record` turns them into rows, `pace` says whose
-//! turn it is, `source` puts it together. The sink has a folder of its own.
+//! `client` builds a client from a table's properties and translates its errors into clear messages. In the source,
+//! `assign` assigns partitions to subtasks, `position` is the checkpointed state, `topic` distinguishes a topic from a
+//! recreated one of the same name, `finder` discovers partitions and offsets on its own thread (`ask` sends and retries
+//! the requests), `consumer` starts reading, `queue` takes records out of librdkafka, `record` turns them into rows,
+//! `pace` chooses the next partition to read, and `source` combines them. The sink has its own folder.
 
 mod ask;
 mod assign;

@@ -1,7 +1,7 @@
-//! Chooses the partition to read next: of the lanes that have records, the one that is furthest behind in event time.
+//! Chooses the partition to read next: among those that have records, the one that is furthest behind in event time.
 //!
-//! A lane that is ahead waits a limited time for one whose records are still being fetched, and a few records wait a
-//! moment for more. Lanes with the same watermark take turns. Lanes are only numbers here.
+//! A partition that is ahead waits a limited time for one whose records are still being fetched, and a small number of
+//! records waits briefly for more. Partitions with the same watermark take turns. Here a partition is only an index.
 
 /// Longest wait that `poll` returns.
 pub const WAIT_MS: i64 = 10;
@@ -10,35 +10,35 @@ pub const WAIT_MS: i64 = 10;
 const PAUSE_MS: i64 = 5;
 const RUSH: usize = 1024;
 
-/// Lanes that are ahead wait this long for a lane whose records are being fetched.
+/// Partitions that are ahead wait this long for a partition whose records are being fetched.
 const PATIENCE_MS: i64 = 100;
 
-/// What is remembered of a lane.
+/// The read history of one partition, used to schedule its next read.
 #[derive(Debug, Default)]
 pub struct Pace {
     /// The last read found no more records.
     pub at_end: bool,
-    /// When the lane had no more records.
+    /// When the partition ran out of records.
     dry_since: Option<i64>,
     read_at: i64,
-    /// Number of the last read of this lane, counted over all lanes.
+    /// Sequence number of the last read of this partition, counted over all partitions.
     turn: u64,
 }
 
 impl Pace {
-    /// The lane is being read; `turn` counts the reads of all lanes.
+    /// Records a read of this partition; `turn` counts the reads of all partitions.
     pub fn read(&mut self, turn: u64, now_ms: i64) {
         (self.turn, self.read_at) = (turn, now_ms);
     }
 }
 
-/// The state of an open lane.
+/// The current state of an open partition, as a candidate for the next read.
 pub struct Standing<'a> {
     pub lane: usize,
     pub pace: &'a mut Pace,
     /// Number of records that can be read now.
     pub ready: usize,
-    /// i64::MIN before the first watermark.
+    /// The partition's watermark; `i64::MIN` before the first one.
     pub watermark: i64,
 }
 
@@ -51,7 +51,7 @@ pub enum Choice {
 pub fn choose<'a>(lanes: impl Iterator<Item = Standing<'a>>, now_ms: i64) -> Choice {
     let mut best: Option<(i64, u64, usize)> = None;
     let mut wait = WAIT_MS;
-    // The lowest watermark of a lane whose records are being fetched.
+    // The lowest watermark of a partition whose records are being fetched.
     let mut missed = i64::MAX;
     for Standing { lane, pace, ready, watermark } in lanes {
         if ready == 0 {
@@ -85,7 +85,7 @@ mod tests {
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 
-    /// (ready, watermark) of each.
+    /// Calls `choose` with the (ready, watermark) pair of each partition.
     fn choice(paces: &mut [Pace], lanes: &[(usize, i64)], now_ms: i64) -> Choice {
         let lanes = lanes.iter().zip(paces).enumerate();
         choose(lanes.map(|(lane, (&(ready, watermark), pace))| Standing { lane, pace, ready, watermark }), now_ms)
@@ -96,13 +96,13 @@ mod tests {
     }
 
     #[test]
-    fn lane_that_is_ahead_waits_for_one_behind_but_not_for_ever() {
+    fn partition_ahead_waits_a_limited_time_for_one_behind() {
         let mut two = paces(2);
         assert_eq!(choice(&mut two, &[(5000, 7), (0, 3)], 1000), Choice::Wait(1));
         assert_eq!(choice(&mut two, &[(5000, 7), (0, 3)], 1000 + PATIENCE_MS - 1), Choice::Wait(1));
         assert_eq!(choice(&mut two, &[(5000, 7), (0, 3)], 1000 + PATIENCE_MS), Choice::Read(0));
         assert_eq!(choice(&mut two, &[(5000, 7), (1, 3)], 1200), Choice::Read(1));
-        // It is dry anew, and waited for anew; not where it has told that nothing more is there.
+        // A partition that runs dry again is awaited again, unless it has reported its end.
         assert_eq!(choice(&mut two, &[(5000, 7), (0, 3)], 1201), Choice::Wait(1));
         two[1].at_end = true;
         assert_eq!(choice(&mut two, &[(5000, 7), (0, 3)], 1202), Choice::Read(0));
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn lanes_of_one_watermark_take_turns() {
+    fn partitions_with_equal_watermarks_take_turns() {
         let mut three = paces(3);
         for turn in 1..=9 {
             let Choice::Read(lane) = choice(&mut three, &[(5000, i64::MIN); 3], 1000) else { panic!("all are full") };
@@ -128,7 +128,7 @@ mod tests {
         }
     }
 
-    /// Lanes whose records arrive by chance, until all are read: what `choose` did wrong, if anything.
+    /// Simulates partitions whose records arrive randomly, until all are read. Err describes what `choose` did wrong.
     fn drive(seed: u64, choose: fn(&mut [Pace], &[(usize, i64)], i64) -> Choice) -> Result<(), String> {
         let mut rng = SmallRng::seed_from_u64(seed);
         let count = rng.random_range(1..6);
@@ -173,12 +173,12 @@ mod tests {
     }
 
     #[test]
-    fn whatever_arrives_when_the_furthest_behind_is_read_and_every_record_at_last() {
+    fn furthest_behind_is_read_first_and_every_record_eventually() {
         (0..300).try_for_each(|seed| drive(seed, choice)).expect("in order");
     }
 
     #[test]
-    fn choices_that_forget_the_order_or_a_lane_are_caught() {
+    fn choices_that_ignore_the_order_or_a_partition_are_caught() {
         let first_come = |_: &mut [Pace], lanes: &[(usize, i64)], _| {
             lanes.iter().position(|(ready, _)| *ready > 0).map_or(Choice::Wait(1), Choice::Read)
         };

@@ -1,5 +1,5 @@
-//! What a checkpoint keeps of a Kafka source: for each partition the next offset and the id of its topic (another
-//! topic of the same name has other records at this offset), and where a bounded source ends.
+//! The checkpointed state of a Kafka source: for each partition the next offset, the id of its topic (a recreated topic
+//! of the same name has other records at this offset), and the end offset if the source is bounded.
 //!
 //! Each subtask saves its own partitions. A restored job merges them and assigns them at any parallelism. A partition
 //! that no subtask has saved is new, and is read from its beginning. If its owner had not finished its first partition
@@ -28,7 +28,7 @@ impl Partition {
     }
 }
 
-/// The part of a partition that is left to read.
+/// The read position in a partition, and its end offset if the source is bounded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     /// The offset of the next record.
@@ -53,7 +53,7 @@ impl Progress {
 #[derive(Debug, Serialize, Deserialize)]
 struct Blob {
     version: u32,
-    /// Number of the subtask, and the parallelism.
+    /// Index of the subtask, and the parallelism.
     index: u32,
     parallelism: u32,
     /// This subtask, or one of an earlier deployment, has finished its first partition discovery.
@@ -76,7 +76,8 @@ struct Entry {
     progress: Progress,
 }
 
-/// `looked`: this subtask has found its partitions. `restored`: the state from which it started.
+/// Encodes a subtask's position. `looked`: this subtask has finished its first discovery. `restored`: the state from
+/// which it started.
 pub fn write<'a>(
     (index, parallelism): (u32, u32),
     looked: bool,
@@ -84,7 +85,7 @@ pub fn write<'a>(
     partitions: impl Iterator<Item = (&'a Partition, Progress)>,
 ) -> Result<Vec<u8>> {
     let partitions = partitions.map(|(of, progress)| Entry { of: of.clone(), progress }).collect();
-    // This subtask passes on its own share of the waiting partitions.
+    // Until its first discovery, this subtask carries forward its share of the partitions that are still undiscovered.
     let shared = |owners: &Owners| owners.iter().copied().chain([(index, parallelism)]).collect();
     let waiting = if looked { Waiting::new() } else { restored.waiting.iter().map(shared).collect() };
     let blob = Blob { version: VERSION, index, parallelism, started: looked || restored.started, partitions, waiting };
@@ -101,10 +102,10 @@ pub struct Restored {
 /// Which subtasks had finished their first partition discovery at the checkpoint.
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
-    /// Subtasks that had not. After several unfinished deployments a partition waits if its owner in each of them had
-    /// not.
+    /// Subtasks that had not finished it. After several unfinished deployments, a partition is undiscovered if its
+    /// owner in each of them had not finished.
     waiting: Waiting,
-    /// At least one subtask had.
+    /// At least one subtask had finished its first discovery.
     started: bool,
 }
 
@@ -121,8 +122,7 @@ impl Restored {
             }
             restored.origin.waiting.extend(blob.waiting);
             for Entry { of, progress } in blob.partitions {
-                // Each partition has one owner. If there were two, the lower offset would count, so that no row is
-                // lost.
+                // Each partition has one owner. If there were two, the lower offset would win, so that no row is lost.
                 let known = restored.partitions.entry(of).or_insert(progress);
                 if progress.next < known.next {
                     *known = progress;
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn blobs_of_other_versions_and_damaged_ones_are_told() {
+    fn other_versions_and_damaged_blobs_are_reported() {
         let blob = br#"{"version":7,"index":0,"parallelism":1,"started":true,"partitions":[]}"#;
         let error = Restored::read(&[blob.to_vec()]).expect_err("another version");
         assert_eq!(error.message, "position of a Kafka source has version 7, this build reads 1");
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_of_a_subtask_that_had_not_looked_yet_start_as_at_the_first_start() {
+    fn undiscovered_partitions_start_as_at_the_first_start() {
         let all: Vec<Partition> = (0..6).map(|number| Partition::new("t", number)).collect();
         let looked = |of: &&Partition| assign::owner(&of.topic, of.number, 2) == 0;
         let progress = Progress::at(5);
@@ -190,7 +190,7 @@ mod tests {
         }
         let later = (6..12).map(|number| Partition::new("t", number)).collect::<Vec<_>>();
         assert_eq!(later.iter().filter(|of| restored.is_new(of)).count(), 3, "those of the subtask that had looked");
-        // The next incarnation, of three, in which the last does not come to look either.
+        // The next deployment has three subtasks, and the last one does not finish its discovery either.
         let known: BTreeSet<&Partition> = all.iter().filter(looked).collect();
         let of_three = |index: u32| {
             let mine = |of: &&Partition| assign::owner(&of.topic, of.number, 3) == index;
@@ -209,9 +209,9 @@ mod tests {
     }
 
     proptest! {
-        /// However often the parallelism changes: every partition has one owner, who has its offset.
+        /// However often the parallelism changes, every partition has one owner, which has its offset.
         #[test]
-        fn each_partition_goes_on_exactly_once_where_it_was(
+        fn each_partition_resumes_exactly_once_at_its_offset(
             partitions in proptest::collection::btree_map(
                 ("[a-c]{1,2}", 0..20i32),
                 (0..1_000_000i64, proptest::option::of(0..9i64), proptest::option::of(proptest::num::u128::ANY)),

@@ -1,6 +1,6 @@
 //! The queue of one partition in librdkafka, with records that are borrowed from its buffers instead of copied.
 //!
-//! This file and [`topic`](super::topic) have the only direct calls of librdkafka: the crate rdkafka returns one
+//! This file and [`topic`](super::topic) are the only ones that call librdkafka directly: the rdkafka crate returns one
 //! record per event, which costs more than decoding it. A queue that is not read fills up to its limit, and librdkafka
 //! then fetches no more: a partition is paused in this way.
 
@@ -33,11 +33,10 @@ pub struct Queue {
 unsafe impl Send for Queue {}
 
 impl Queue {
-    /// To be called before the partition is assigned. Its records then arrive here, instead of in the client's common
-    /// queue.
+    /// Must be called before the partition is assigned. Its records then arrive here, instead of in the client's common queue.
     pub fn of(client: &Arc<Client>, topic: &str, partition: i32) -> Option<Queue> {
         let topic = CString::new(topic).ok()?;
-        // SAFETY: the client is alive (`_client`), the name ends with NUL. Forwarding to nobody separates the queue.
+        // SAFETY: the client is alive (`_client`), and the name ends with NUL. Forwarding to null detaches the queue.
         let queue = unsafe {
             let queue = sys::rd_kafka_queue_get_partition(client.client().native_ptr(), topic.as_ptr(), partition);
             NonNull::new(queue).inspect(|queue| sys::rd_kafka_queue_forward(queue.as_ptr(), null_mut()))?
@@ -45,10 +44,10 @@ impl Queue {
         Some(Queue { queue, topic, partition, taken: VecDeque::with_capacity(TAKE), _client: client.clone() })
     }
 
-    /// The offset behind the newest record, as the broker said with its last answer. None before the first.
+    /// The offset after the newest record, from the broker's last response. None before the first response.
     pub fn end(&self) -> Option<i64> {
         let (mut low, mut high) = (-1, -1);
-        // SAFETY: the client is alive (`_client`), the name ends with NUL. librdkafka looks it up, and asks nobody.
+        // SAFETY: the client is alive (`_client`), and the name ends with NUL. librdkafka reads its cache and sends no request.
         let known = unsafe {
             let client = self._client.client().native_ptr();
             sys::rd_kafka_get_watermark_offsets(client, self.topic.as_ptr(), self.partition, &mut low, &mut high)
@@ -71,7 +70,7 @@ impl Queue {
         self.taken.pop_front().map(|message| Record { message, _queue: PhantomData })
     }
 
-    /// Drops the records that were taken out.
+    /// Drops the records that were taken out of librdkafka and not yet read.
     pub fn forget(&mut self) {
         // SAFETY: each message is ours, and destroyed once.
         self.taken.drain(..).for_each(|message| unsafe { sys::rd_kafka_message_destroy(message.as_ptr()) });
@@ -93,12 +92,12 @@ impl Queue {
 impl Drop for Queue {
     fn drop(&mut self) {
         self.forget();
-        // SAFETY: it is ours, and destroyed once, before the client.
+        // SAFETY: this value owns the queue, and destroys it once, before the client.
         unsafe { sys::rd_kafka_queue_destroy(self.queue.as_ptr()) }
     }
 }
 
-/// A record, or an event of the partition.
+/// A message from a partition's queue: a record, an error, or an end-of-partition event.
 pub struct Record<'a> {
     message: NonNull<sys::rd_kafka_message_t>,
     _queue: PhantomData<&'a mut Queue>,
@@ -106,12 +105,12 @@ pub struct Record<'a> {
 
 impl Drop for Record<'_> {
     fn drop(&mut self) {
-        // SAFETY: it was taken out of the queue, and is destroyed nowhere else.
+        // SAFETY: the message was taken out of the queue, and is destroyed nowhere else.
         unsafe { sys::rd_kafka_message_destroy(self.message.as_ptr()) }
     }
 }
 
-/// The kind of time that a record has.
+/// The kind of timestamp that a Kafka record has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimestampType {
     None,
@@ -122,11 +121,11 @@ pub enum TimestampType {
 impl<'a> Record<'a> {
     #[inline]
     fn message(&self) -> &sys::rd_kafka_message_t {
-        // SAFETY: alive until it is dropped.
+        // SAFETY: the message is alive until `self` is dropped.
         unsafe { self.message.as_ref() }
     }
 
-    /// None: this is a record.
+    /// The error or event code. None: this is a normal record.
     #[inline]
     pub fn error(&self) -> Option<RDKafkaErrorCode> {
         let error = self.message().err;
@@ -135,7 +134,7 @@ impl<'a> Record<'a> {
 
     /// librdkafka's description of the error.
     pub fn reason(&self) -> String {
-        // SAFETY: a message's text, or a constant; both end with NUL.
+        // SAFETY: the pointer is the message's error string, or a constant; both end with NUL.
         unsafe {
             let text = sys::rd_kafka_message_errstr(self.message.as_ptr());
             if text.is_null() { String::new() } else { CStr::from_ptr(text).to_string_lossy().into_owned() }
@@ -147,11 +146,11 @@ impl<'a> Record<'a> {
         self.message().offset
     }
 
-    /// None: the record is a tombstone.
+    /// The record's value. None: the record is a tombstone.
     #[inline]
     pub fn value(&self) -> Option<&[u8]> {
         let message = self.message();
-        // SAFETY: the payload lies in the message, `len` bytes long.
+        // SAFETY: the payload is owned by the message, and is `len` bytes long.
         (!message.payload.is_null())
             .then(|| unsafe { std::slice::from_raw_parts(message.payload.cast::<u8>(), message.len) })
     }
@@ -159,7 +158,7 @@ impl<'a> Record<'a> {
     #[inline]
     pub fn key(&self) -> Option<&[u8]> {
         let message = self.message();
-        // SAFETY: as for the value.
+        // SAFETY: the key is owned by the message, and is `key_len` bytes long.
         (!message.key.is_null())
             .then(|| unsafe { std::slice::from_raw_parts(message.key.cast::<u8>(), message.key_len) })
     }
@@ -168,7 +167,7 @@ impl<'a> Record<'a> {
     pub fn timestamp(&self) -> (i64, TimestampType) {
         use sys::rd_kafka_timestamp_type_t as Type;
         let mut kind = Type::RD_KAFKA_TIMESTAMP_NOT_AVAILABLE;
-        // SAFETY: the message is alive, the type is written.
+        // SAFETY: the message is alive, and `kind` is valid for writes.
         let at = unsafe { sys::rd_kafka_message_timestamp(self.message.as_ptr(), &mut kind) };
         match kind {
             Type::RD_KAFKA_TIMESTAMP_CREATE_TIME => (at, TimestampType::Create),
@@ -186,7 +185,7 @@ impl<'a> Record<'a> {
     /// Calls `each` with the name and value of each header, in order; a value may be NULL.
     pub fn headers(&self, mut each: impl FnMut(&[u8], Option<&[u8]>)) {
         let mut headers = null_mut();
-        // SAFETY: the headers lie in the message; librdkafka parses them at the first call.
+        // SAFETY: the headers are owned by the message; librdkafka parses them at the first call.
         unsafe {
             let none = sys::rd_kafka_message_headers(self.message.as_ptr(), &mut headers);
             if none != RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR {

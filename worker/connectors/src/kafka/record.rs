@@ -1,10 +1,10 @@
-//! From records to batches: decodes values and keys, adds METADATA columns, and handles undecodable records.
+//! Turns Kafka records into batches: decodes values and keys, adds METADATA columns, and handles undecodable records.
 //!
-//! A record without a value makes no row, with two exceptions: in format 'raw' the value is NULL, as in Flink, and
-//! some plans need the deleted keys ([`Gone`]).
+//! A record without a value (a tombstone) produces no row, with two exceptions: in format 'raw' the value is NULL, as
+//! in Flink, and some plans need the deleted keys ([`Gone`]).
 //!
-//! Payloads are decoded in librdkafka's buffers, the value before the key. If the key cannot be decoded, the row of
-//! the value is removed when the batch is closed; that is rare.
+//! Payloads are decoded in librdkafka's buffers, the value before the key. If the key cannot be decoded, the row of the
+//! value is removed when the batch is closed; that is rare.
 
 use super::metadata::Metadata;
 use super::queue::Record;
@@ -26,7 +26,7 @@ use ef_proto::schema::{Field, Schema};
 /// A batch is also closed after this many skipped records.
 const ERRORS_MAX: usize = 1024;
 
-/// The source of a column of the table.
+/// Where a column of the table comes from: the record's value, key or metadata.
 #[derive(Clone, Copy, Debug)]
 enum From {
     Value(usize),
@@ -45,7 +45,7 @@ pub struct Rows {
     dropped: Vec<u32>,
     /// A record without a value is a row whose only column is NULL.
     null_is_row: bool,
-    /// Such rows of the value's batch.
+    /// Rows of the value's batch that come from records without a value.
     null_rows: Vec<u32>,
     /// Set if records without a value delete rows.
     gone: Option<Gone>,
@@ -63,12 +63,12 @@ pub struct Rows {
 /// A batch is also closed after this many records without rows, so that the task can handle control messages.
 const PASSED_MAX: usize = 4 * BATCH_ROWS;
 
-/// Rows for deleted keys: they have the columns of the key, and NULL in the others.
+/// Builds rows for tombstones: they have the columns of the deleted key, and NULL in the others.
 struct Gone {
     decoder: Box<dyn Decoder>,
     /// The key's columns in the batch, in the order of the key.
     columns: Vec<usize>,
-    /// For each such row the number of other rows before it, and its row in the key's batch.
+    /// For each tombstone row: the number of normal rows before it, and its row in the key's batch.
     rows: Vec<(usize, usize)>,
 }
 
@@ -76,7 +76,7 @@ struct Key {
     decoder: Box<dyn Decoder>,
     /// A NOT NULL column of the key, for the error message if a record has no key.
     not_null: Option<String>,
-    /// The key's row for each row of the batch; None while they are the same.
+    /// For each row of the batch, its row in the key's batch; None while the indices are equal.
     rows: Option<Vec<Option<u32>>>,
 }
 
@@ -133,7 +133,7 @@ impl Rows {
         })
     }
 
-    /// Number of records without a value that made no rows.
+    /// Number of tombstones that produced no row.
     pub fn tombstones(&self) -> u64 {
         self.tombstones
     }
@@ -263,7 +263,7 @@ impl Rows {
         }
     }
 
-    /// Keeps the place of the first unreadable field, to be reported once.
+    /// Records the topic, partition and offset of the first unreadable field, to be reported once.
     #[cold]
     fn note_nulled(&mut self, topic: &str, partition: i32, record: &Record<'_>) {
         let Some(first) = self.nulled.first.take() else { return };
@@ -347,7 +347,7 @@ impl Gone {
         Ok(Gone { decoder, columns: key.columns.clone(), rows: Vec::new() })
     }
 
-    /// Inserts the rows for deleted keys between the `others`, with their METADATA columns. Returns their number.
+    /// Inserts the rows for deleted keys among the `others` normal rows, with their METADATA columns. Returns their number.
     fn take(&mut self, others: usize, from: &[From], columns: &mut [ArrayRef]) -> Result<usize> {
         let keys = self.decoder.take()?;
         let rows = std::mem::take(&mut self.rows);
@@ -368,7 +368,7 @@ impl Gone {
                 (Some(key), _) => interleave(&[&**column, &**keys.column(key)], &places),
                 (None, _) => take(&**column, &plain, None),
             };
-            *column = made.internal(|| "rows that are gone".into())?;
+            *column = made.internal(|| "rows of deleted keys".into())?;
         }
         Ok(rows.len())
     }

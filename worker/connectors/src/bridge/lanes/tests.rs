@@ -1,4 +1,4 @@
-//! Sites that come and go, and the task above.
+//! Tests with sites that connect and disconnect, and the task at the parent site.
 
 mod histories;
 
@@ -13,19 +13,19 @@ fn hours(ms: i64) -> f64 {
     ms as f64 / HOUR as f64
 }
 
-/// Sites, and the task above.
+/// Simulated sites, and the task at the parent site.
 struct World {
     lanes: Lanes,
     task: Merge,
-    /// What the task has said to those below since somebody asked.
+    /// The watermark changes that the task has emitted downstream since they were last read.
     told: Vec<Change>,
     now_ms: i64,
     max_hold_ms: Option<i64>,
     /// Sites that are not connected.
     away: Vec<&'static str>,
-    /// Those of them that were deleted.
+    /// The disconnected sites that were deleted.
     deleted: Vec<&'static str>,
-    /// Connected ones with rows that have not been read.
+    /// Connected sites with rows that have not been read.
     backlogs: Vec<&'static str>,
     /// Event time of the job's other inputs, and whether one of their sites is connected.
     others_ms: Option<i64>,
@@ -74,7 +74,7 @@ impl World {
         assert_eq!(self.task.current(), self.lanes.reached.current());
     }
 
-    /// Event time in hours, after rows of a site with this one.
+    /// Feeds rows of a site with this event time, and returns the merged event time, both in hours.
     fn says(&mut self, site: &str, hours: f64) -> Option<f64> {
         self.reads(site, hours, false)
     }
@@ -145,7 +145,7 @@ fn event_time_is_never_ahead_of_a_site_that_is_waited_for() {
 }
 
 #[test]
-fn site_that_was_given_up_counts_when_it_has_caught_up_and_not_at_its_first_rows() {
+fn timed_out_site_counts_again_only_after_catching_up() {
     let mut world = World::new(Some(HOUR), None, 0);
     assert_eq!([world.says("a", 1.0), world.says("b", 1.0)], [None, Some(1.0)]);
     world.away = vec!["a"];
@@ -161,7 +161,7 @@ fn site_that_was_given_up_counts_when_it_has_caught_up_and_not_at_its_first_rows
 }
 
 #[test]
-fn site_with_a_wrong_clock_counts_again_when_it_comes_no_nearer() {
+fn site_with_a_wrong_clock_counts_again_when_its_lag_stops_shrinking() {
     let mut world = World::new(Some(HOUR), None, 0);
     world.says("a", 0.5);
     world.says("b", 1.0);
@@ -184,22 +184,22 @@ fn site_that_joins_a_running_job_moves_event_time_neither_back_nor_stops_it() {
     world.says("a", 9.0);
     world.says("b", 9.0);
     world.pass(HOUR);
-    // One that has nothing to say.
+    // A site that sends nothing.
     world.lanes.meet("silent", world.now_ms);
     assert_eq!([world.says("a", 10.0), world.says("b", 10.0)], [Some(9.0); 2], "it may be about to say something");
     assert_eq!(world.pass(NEAR_MS), Some(10.0));
-    // One with the files of a day.
+    // A site with a day of old files.
     world.lanes.meet("old", world.now_ms);
     assert_eq!(world.says("old", 1.0), Some(10.0));
     assert_eq!([world.says("a", 11.0), world.says("b", 11.0)], [Some(10.0), Some(11.0)]);
     let told = world.lanes.absent(world.now_ms);
     assert!(told.len() == 1 && told[0].site == "old" && told[0].joined, "{told:?}");
     assert_eq!(told[0].since_ms, 10 * HOUR);
-    // One with new rows.
+    // A site with new rows.
     world.lanes.meet("new", world.now_ms);
     assert_eq!([world.says("a", 12.0), world.says("b", 12.0)], [Some(11.0); 2], "its first rows are waited for");
     assert_eq!(world.says("new", 12.0), Some(12.0));
-    // The job starts again.
+    // The job restarts.
     let mut world = world.restart();
     assert_eq!(world.reached(), Some(12.0));
     for site in ["a", "b", "new"] {
@@ -231,7 +231,7 @@ fn idle_site_whose_link_is_cut_may_have_new_rows() {
 }
 
 #[test]
-fn job_that_starts_again_waits_for_those_that_it_has_waited_for() {
+fn restarted_job_waits_for_the_same_sites() {
     let mut world = World::new(Some(HOUR), None, 0);
     world.away = vec!["b"];
     assert_eq!(world.says("a", 1.0), None);
@@ -295,12 +295,12 @@ impl Union {
 }
 
 #[test]
-fn input_whose_last_site_is_deleted_rests() {
+fn input_whose_last_site_is_deleted_is_idle() {
     let mut union = Union::new([&["a"], &["b"]], None);
     assert_eq!([union.says(0, "a", 1.0), union.says(1, "b", 1.0)], [None, Some(1.0)]);
     union.inputs[1].away = vec!["b"];
     assert_eq!([union.says(0, "a", 5.0), union.pass(HOUR)], [Some(1.0); 2], "it is waited for");
-    // The job goes on from a checkpoint that has the site, and hears soon that it was deleted.
+    // The job restores a checkpoint that has the site, and soon learns that the site was deleted.
     let mut union = union.restart();
     assert_eq!([union.says(0, "a", 6.0), union.pass(1000)], [Some(1.0); 2]);
     union.inputs[1].deleted = vec!["b"];
@@ -310,7 +310,7 @@ fn input_whose_last_site_is_deleted_rests() {
 }
 
 #[test]
-fn input_whose_only_site_is_deleted_at_once_rests_at_once() {
+fn input_whose_only_site_is_deleted_at_once_is_idle_at_once() {
     let mut union = Union::new([&["a"], &["b"]], None);
     union.inputs[1].away = vec!["b"];
     assert_eq!([union.says(0, "a", 1.0), union.pass(2000)], [None; 2]);
@@ -328,7 +328,7 @@ fn input_whose_only_site_is_deleted_at_once_rests_at_once() {
 }
 
 #[test]
-fn rows_of_a_site_that_comes_back_are_counted_until_it_is_where_the_others_are() {
+fn late_rows_of_a_returning_site_are_counted_until_it_catches_up() {
     let mut union = Union::new([&["a"], &["b"]], None);
     union.says(0, "a", 1.0);
     union.says(1, "b", 1.0);
@@ -349,7 +349,7 @@ fn rows_of_a_site_that_comes_back_are_counted_until_it_is_where_the_others_are()
 }
 
 #[test]
-fn input_without_sites_rests_when_those_that_are_being_started_had_a_minute() {
+fn input_without_sites_is_idle_after_a_minute() {
     let mut union = Union::new([&["a"], &[]], None);
     assert_eq!([union.says(0, "a", 1.0), union.pass(NEAR_MS - 1000), union.pass(1000)], [None, None, Some(1.0)]);
     let mut union = union.restart();
@@ -357,14 +357,14 @@ fn input_without_sites_rests_when_those_that_are_being_started_had_a_minute() {
 }
 
 #[test]
-fn site_that_joins_an_input_at_rest_is_waited_for_a_minute() {
+fn site_that_joins_an_idle_input_is_awaited_for_a_minute() {
     let mut union = Union::new([&["a"], &[]], None);
     union.says(0, "a", 1.0);
     assert_eq!(union.pass(NEAR_MS), Some(1.0));
     let now_ms = union.inputs[1].now_ms;
     union.inputs[1].lanes.meet("b", now_ms);
     assert_eq!([union.reached(), union.says(0, "a", 2.0)], [Some(1.0); 2], "from its connection on");
-    // The start of the job begins the minute anew.
+    // A restart of the job resets the one-minute wait.
     union.pass(NEAR_MS / 2);
     let mut union = union.restart();
     assert_eq!([union.says(0, "a", 2.0), union.pass(NEAR_MS - 1000)], [None; 2]);
@@ -374,7 +374,7 @@ fn site_that_joins_an_input_at_rest_is_waited_for_a_minute() {
 }
 
 #[test]
-fn site_alone_that_was_given_up_holds_back_nobody_until_its_backlog_is_read() {
+fn lone_timed_out_site_holds_back_no_input_until_its_backlog_is_read() {
     for is_near in [true, false] {
         let mut union = Union::new([&["a"], &["b"]], Some(HOUR));
         assert_eq!([union.says(0, "a", 1.0), union.says(1, "b", 1.0)], [None, Some(1.0)]);
@@ -429,7 +429,7 @@ fn union_is_never_ahead_of_a_site_that_is_waited_for_and_waits_for_none_that_is_
     let mut far = 0;
     for seed in 0..200 {
         let mut rng = SmallRng::seed_from_u64(seed);
-        // In some worlds nobody is there yet for the second input.
+        // For some seeds the second input has no site yet.
         let is_empty = seed % 4 == 0;
         let mut union = Union::new([&SITES[0], if is_empty { &[] } else { &SITES[1] }], None);
         let mut said = [[0.0_f64; 2]; 2];
@@ -458,7 +458,7 @@ fn union_is_never_ahead_of_a_site_that_is_waited_for_and_waits_for_none_that_is_
             let least = sites.map(|(input, at)| said[input][at]).fold(f64::MAX, f64::min);
             assert!(reached.is_none_or(|reached| reached <= least + 1e-6), "seed {seed}: {reached:?}, {said:?}");
         }
-        // Nobody is left in the second input.
+        // No site is left in the second input.
         union.inputs[0].away.clear();
         (union.inputs[1].away, union.inputs[1].deleted) = (SITES[1].to_vec(), SITES[1].to_vec());
         union.pass(NEAR_MS);

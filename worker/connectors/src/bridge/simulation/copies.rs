@@ -1,4 +1,4 @@
-//! Copies of one disk that run at the same time, and take turns at the link: what each of them has written is read once.
+//! Copies of one disk that run at the same time and take turns on the link. The rows of each copy must be read exactly once.
 
 use super::site::Site;
 use crate::bridge::receiver::{self, Action, Chunk, Receiver};
@@ -21,7 +21,7 @@ struct Turns {
 }
 
 impl Turns {
-    /// The disk of a site that was started again, and has written nothing since, is copied.
+    /// Copies the disk of a site that was restarted and has written nothing since.
     fn new(chance: &mut SmallRng, copies: usize) -> Turns {
         let receiver = Receiver::new(BTreeMap::new(), BridgeGap::Fail, 1);
         let (first, read) = (vec![Site::new(7 << 32)], BTreeMap::new());
@@ -46,13 +46,13 @@ impl Turns {
         site.sender.step(sender::Event::Committed(site.synced));
     }
 
-    /// A copy sends all that it has, then its link breaks.
+    /// A copy sends all its rows, then its link breaks.
     fn connect(&mut self, at: usize) {
         self.session += 1;
         let session = self.session;
         let site = &mut self.copies[at];
         let mut events = VecDeque::from([sender::Event::Connected { first: site.first }]);
-        // Enough for what waits for two checkpoints.
+        // Enough rounds for answers that wait for two checkpoints.
         for _ in 0..6 {
             let mut answers = Vec::new();
             while let Some(event) = events.pop_front() {

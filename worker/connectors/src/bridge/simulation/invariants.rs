@@ -1,4 +1,4 @@
-//! What must hold after every step of the simulation.
+//! The invariants that must hold after every step of the simulation.
 
 use super::site::{SILENT, Site};
 use super::{Action, Bug, Checked, State, World};
@@ -12,8 +12,8 @@ fn next(site: &Site, state: &State) -> Option<u64> {
 impl World {
     pub(super) fn check(&mut self) -> Checked {
         let site = self.sites.last().expect("there is one");
-        // What is acknowledged is durable above, and what is durable above was committed below; no record is deleted that a
-        // checkpoint above still needs, except those that the site dropped to make room.
+        // Acknowledged records are durable at the parent, and those were committed at the site. No record is deleted
+        // that a checkpoint of the parent still needs, except those that the site dropped to free space.
         for next in self.kept.iter().filter_map(|kept| next(site, kept)) {
             if next.max(site.dropped) < site.first {
                 return Err(format!("a checkpoint that is kept needs record {next}, deleted below {}", site.first));
@@ -25,7 +25,7 @@ impl World {
                 ));
             }
         }
-        // The generation of a site never goes down while the job above runs.
+        // The generation of a site never decreases while the parent's job runs.
         let generation = self.receiver.cursors().map(|(_, cursor)| cursor.generation).max().unwrap_or_default();
         if generation < self.generation {
             return Err(format!("generation {generation} after {}", self.generation));
@@ -38,8 +38,8 @@ impl World {
         }
     }
 
-    /// Records that are declared lost were dropped by their site after a checkpoint of it held them, and their rows are counted
-    /// once.
+    /// Checks that records declared lost were dropped by their site after one of its checkpoints covered them, and that
+    /// their rows are counted once.
     pub(super) fn lose(&mut self, at: usize, action: &Action) -> Checked {
         let Action::Lost { from, to, rows, .. } = action else { return Ok(()) };
         let site = &self.sites[at];
@@ -60,9 +60,9 @@ impl World {
         Ok(())
     }
 
-    /// What the job above has applied is what its cursor says: the beginning of the site's log, in order, each row once, and
-    /// without a hole but the records that were declared lost. So a restored checkpoint has any other row if, and only if, the
-    /// row is below its cursor.
+    /// Checks that the rows that the parent's job has applied match its cursor: a prefix of the site's log, in order,
+    /// each row once, and with no gap except the records that were declared lost. So a restored checkpoint has any
+    /// other row if, and only if, the row is before its cursor.
     pub(super) fn check_rows(&self) -> Checked {
         let rows: HashSet<u64> = self.state.rows.iter().copied().collect();
         if rows.len() < self.state.rows.len() {
@@ -74,7 +74,7 @@ impl World {
         }
         let site = self.sites.last().expect("there is one");
         let state = State { cursors: self.cursors(), ..State::default() };
-        // A site that has not been heard of since it was changed.
+        // The default is for a site that has not connected since its disk was replaced.
         let next = next(site, &state).unwrap_or_default() as usize;
         let own: HashSet<u64> = site.rows.iter().copied().collect();
         let read: Vec<u64> = self.state.rows.iter().copied().filter(|row| own.contains(row)).collect();
@@ -88,7 +88,7 @@ impl World {
         }
     }
 
-    /// After the link is back, everything that a checkpoint of the site holds is above or declared lost.
+    /// After the link is restored, every row that a checkpoint of the site covers is at the parent or declared lost.
     pub(super) fn check_all(&self) -> Checked {
         self.check_rows()?;
         let site = self.sites.last().expect("there is one");

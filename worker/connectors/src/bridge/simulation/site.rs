@@ -7,27 +7,27 @@ use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::bridge::{Span, Start};
 use std::collections::VecDeque;
 
-/// A record with this bit is no row.
+/// A record with this bit is not a row.
 pub const SILENT: u64 = 1 << 63;
 
-/// A log on its disk, and the job that writes it. Rows are numbers that never come again.
+/// A simulated site: a log on its disk, and the job that writes it. Rows are unique numbers.
 pub struct Site {
     pub rows: Vec<u64>,
-    /// Chunks end there.
+    /// The end positions of the chunks.
     pub ends: Vec<u64>,
-    /// Deleted below.
+    /// Records before this position are deleted.
     pub first: u64,
-    /// Deleted below to make room, whether they were above or not.
+    /// Records before this position were deleted to free space, whether or not the parent had them.
     pub dropped: u64,
     pub synced: u64,
-    /// A checkpoint that is under way ends there.
+    /// The end position of the checkpoint in progress.
     pub prepared: Option<u64>,
     pub completed: Vec<u64>,
     pub generation: u64,
     pub starts: Vec<Start>,
     pub sender: Sender,
     pub link: Option<Link>,
-    /// Another log speaks for the site.
+    /// Another log sends for the site.
     pub fenced: bool,
 }
 
@@ -62,16 +62,16 @@ impl Site {
         self.synced = self.synced.min(to);
     }
 
-    /// The disk keeps what was synced, and of the rest what is below `left`.
+    /// The disk keeps the synced records, and the unsynced ones before `left`.
     pub fn stop(&mut self, left: u64) {
         self.cut(left);
         (self.prepared, self.link) = (None, None);
     }
 
-    /// The job goes on from its newest checkpoint.
+    /// Resumes the job from its newest checkpoint.
     pub fn start(&mut self, chance: u64) {
         let end = *self.completed.last().expect("the first is kept");
-        // What lay below is gone for good: the log goes on from there without it.
+        // Deleted records stay deleted: the log continues from the checkpoint without them.
         (self.first, self.dropped) = (self.first.min(end), self.dropped.min(end));
         self.cut(end);
         begin(&mut self.starts, chance, end);
@@ -88,7 +88,7 @@ impl Site {
         Site { rows, ends, first, dropped, synced, prepared, completed, generation, starts, sender, link, fenced }
     }
 
-    /// The log is full: the older half of its chunks below `end` goes. Returns where the log begins then.
+    /// Deletes the older half of the chunks before `end`, as a full log does. Returns the new start of the log.
     pub fn drop_oldest(&mut self, end: u64) -> Option<u64> {
         let ends: Vec<u64> = self.ends.iter().copied().filter(|to| (self.first + 1..=end).contains(to)).collect();
         let first = *ends.get(ends.len() / 2)?;
@@ -96,13 +96,13 @@ impl Site {
         Some(first)
     }
 
-    /// Dropped records that were no rows.
+    /// Dropped records that were not rows.
     pub fn silent(&self) -> Vec<Span> {
         let is_silent = |at: &u64| self.rows[*at as usize] & SILENT != 0;
         (0..self.dropped).filter(is_silent).map(|at| Span { from: at, to: at + 1 }).collect()
     }
 
-    /// Behind the last record that a checkpoint of the site holds.
+    /// The position after the last record that a checkpoint of the site covers.
     pub fn committed(&self) -> u64 {
         *self.completed.last().expect("the first is kept")
     }

@@ -1,4 +1,4 @@
-//! Logs on a small disk, which they share.
+//! Tests of logs that share a small disk.
 
 use super::super::CHUNK_BYTES;
 use super::super::dropped::Dropped;
@@ -14,7 +14,7 @@ const MB: u64 = 1 << 20;
 const ROWS: i64 = 20_000;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A disk of 16 MB with nothing but this directory and `others` bytes, and the least that was ever free there.
+/// Simulates a 16 MB disk with only this directory and `others` bytes. Also returns the minimum free space ever seen.
 fn small(directory: &Path, others: &Arc<AtomicU64>) -> (Room, Arc<AtomicU64>) {
     let (directory, others, least) = (directory.to_path_buf(), others.clone(), Arc::new(AtomicU64::new(u64::MAX)));
     let seen = least.clone();
@@ -34,7 +34,7 @@ fn open(site: &str, drops_oldest: bool, at: &At, directory: &Path, room: &Room) 
     BridgeSink::open(&options, &schema(), &place, &SinkRestore::default()).expect("it opens")
 }
 
-/// Writes 16 MB, each piece as a checkpoint, and says so of each.
+/// Writes 16 MB with a checkpoint after each piece, and reports each piece on the returned channel.
 fn write_all(mut sink: BridgeSink) -> Receiver<i64> {
     let (done, pieces) = sync_channel(200);
     std::thread::spawn(move || {
@@ -46,18 +46,18 @@ fn write_all(mut sink: BridgeSink) -> Receiver<i64> {
             complete(&mut sink, piece as u64 + 1);
             done.send(piece).expect("the test waits");
         }
-        // Its log is there until all is read.
+        // Keep the sink's log until everything is read.
         while done.send(100).is_ok() {}
     });
     pieces
 }
 
 #[test]
-fn log_on_a_small_disk_fills_it_and_goes_on_when_rows_are_released() {
+fn log_fills_a_small_disk_and_resumes_when_rows_are_released() {
     let (at, directory) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
     let (room, least) = small(directory.path(), &Arc::default());
     let pieces = write_all(open("a", false, &at, directory.path(), &room));
-    // 10 of 16 MB: less than was to be free for anything to be written at all.
+    // 10 of 16 MB are used: the log must still be written with so little free space.
     for piece in 0..64 {
         assert_eq!(pieces.recv_timeout(PATIENCE), Ok(piece));
     }
@@ -69,7 +69,7 @@ fn log_on_a_small_disk_fills_it_and_goes_on_when_rows_are_released() {
 }
 
 #[test]
-fn alarm_finds_room_beside_a_backlog_that_may_drop() {
+fn alarm_finds_space_beside_a_backlog_that_may_drop() {
     let (at, directory) = (At::port(), tempfile::tempdir().expect("a temporary directory"));
     let others = Arc::default();
     let (room, least) = small(directory.path(), &others);
@@ -89,7 +89,7 @@ fn alarm_finds_room_beside_a_backlog_that_may_drop() {
     assert!(backlogs[0].dropped_rows >= 60 * ROWS as u64, "{backlogs:?}");
     assert_eq!((backlogs[1].rows, backlogs[1].dropped_rows), (150, 0));
     assert!(least.load(Ordering::Relaxed) >= 3 * MB);
-    // The backlog also gives way to others, while no row comes.
+    // The backlog also frees space for other users of the disk while no row arrives.
     others.store(6 * MB, Ordering::Relaxed);
     raw.on_clock(5000).expect("no failure");
     assert!(room.left(Need::Uplink, u64::MAX) > 0);
@@ -98,7 +98,7 @@ fn alarm_finds_room_beside_a_backlog_that_may_drop() {
 }
 
 #[test]
-fn rows_that_are_in_no_checkpoint_want_one_before_they_fill_the_disk() {
+fn uncheckpointed_rows_request_a_checkpoint_before_the_disk_is_full() {
     let (at, directory) = (At::port(), tempfile::tempdir().expect("a temporary directory"));
     let (room, _) = small(directory.path(), &Arc::default());
     let mut sink = open("a", true, &at, directory.path(), &room);
@@ -128,7 +128,7 @@ fn full_disk_lets_checkpoints_through() {
     while !sink.lacks_room().expect("no failure") {
         sink.write(&rows((pieces * ROWS..(pieces + 1) * ROWS).map(incompressible))).expect("there is room");
         pieces += 1;
-        // The last rows before it are in no checkpoint yet.
+        // The last rows before the disk filled up are not in a checkpoint yet.
         if pieces % 10 == 0 {
             complete(&mut sink, pieces as u64);
         }
@@ -140,7 +140,7 @@ fn full_disk_lets_checkpoints_through() {
 }
 
 #[test]
-fn sink_that_waits_for_the_disk_says_so_until_there_is_room() {
+fn sink_reports_a_full_disk_until_there_is_space() {
     let (at, directory) = (At::port(), tempfile::tempdir().expect("a temporary directory"));
     let others = Arc::default();
     let (room, _) = small(directory.path(), &others);
@@ -173,7 +173,7 @@ fn dropped_rows_are_counted_once() {
     let mut sink = open("a", true, &at, directory.path(), &room);
     sink.write(&rows((0..2 * ROWS).map(incompressible))).expect("there is room");
     complete(&mut sink, 1);
-    // The process is killed when it has counted them, and before it deletes their file.
+    // The process is killed after counting the dropped rows and before deleting their file.
     let (own, end) = (directory.path().join("a"), 2 * ROWS as u64);
     for _ in 0..2 {
         let mut dropped = Dropped::read(&own, end).expect("it reads");
@@ -182,7 +182,7 @@ fn dropped_rows_are_counted_once() {
         assert_eq!(dropped.rows, end);
     }
     std::fs::remove_file(own.join("dropped.json")).expect("it was written");
-    // They fill a file. The next one has a chunk that no barrier has synced yet.
+    // The rows fill one file. The next file has a chunk that no barrier has synced yet.
     let chunk = CHUNK_BYTES as i64 / 8;
     sink.write(&rows((0..chunk).map(incompressible))).expect("there is room");
     others.store(16 * MB, Ordering::Relaxed);
@@ -193,7 +193,7 @@ fn dropped_rows_are_counted_once() {
 }
 
 #[test]
-fn sink_whose_rows_are_all_above_waits_for_no_room() {
+fn sink_without_a_backlog_does_not_wait_for_space() {
     let (at, directory) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
     let others = Arc::default();
     let (room, _) = small(directory.path(), &others);

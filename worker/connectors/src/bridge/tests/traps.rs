@@ -1,9 +1,9 @@
-//! What a bridge must not fall for, one test each.
+//! Known pitfalls of a bridge, one test each.
 
 use super::*;
 use std::path::PathBuf;
 
-/// A copy of a disk.
+/// Copies a site's disk.
 fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("a temporary directory");
     for entry in std::fs::read_dir(from).expect("it is there") {
@@ -13,7 +13,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Lets the place above take checkpoints until it needs nothing more of the site's log.
+/// Lets the parent take checkpoints until it no longer needs any record of the site's log.
 fn acknowledged(above: &mut Above, sink: &mut BridgeSink) {
     let waits = |sink: &mut BridgeSink| {
         sink.on_clock(7000).expect("no failure");
@@ -31,7 +31,7 @@ fn epochs_of_the_two_ends_have_nothing_to_do_with_each_other() {
     above.read(|above| above.rows.len() == 3).expect("they come");
     acknowledged(&mut above, &mut sink);
     assert!(above.epoch < 70_000);
-    // The job above is far ahead after a while, and the site begins anew at its first checkpoint.
+    // The parent's epochs are soon far ahead, and the site starts again at its first checkpoint.
     above.epoch = 1_000_000;
     let position = above.checkpoint();
     let blob = write(&mut sink, 70_001, 3..5);
@@ -72,7 +72,7 @@ fn site_that_goes_back_to_an_old_copy_of_its_disk_loses_and_doubles_nothing() {
     above.read(|above| above.rows.len() == 5).expect("they come");
     drop(sink);
     copy(&disk, &image);
-    // It starts several times after the copy, and the older part of its history is forgotten once it is acknowledged.
+    // The site restarts several times after the copy, and deletes the older part of its history once that is acknowledged.
     let mut last = blob.clone();
     for epoch in 2..6 {
         let from = epoch * 10;
@@ -82,7 +82,7 @@ fn site_that_goes_back_to_an_old_copy_of_its_disk_loses_and_doubles_nothing() {
         acknowledged(&mut above, &mut sink);
     }
     let before = above.rows.clone();
-    // The second time it comes with a generation that is out of date.
+    // The second time, the copy connects with an outdated generation.
     for from in [100, 200] {
         std::fs::remove_dir_all(&disk).expect("it was there");
         copy(&image, &disk);
@@ -95,7 +95,7 @@ fn site_that_goes_back_to_an_old_copy_of_its_disk_loses_and_doubles_nothing() {
 }
 
 #[test]
-fn lane_of_a_site_whose_input_has_ended_stays_closed_after_a_restore() {
+fn partition_of_an_ended_site_stays_closed_after_a_restore() {
     let (at, directory) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
     let mut sink = below(&at, directory.path(), None).expect("it opens");
     let mut above = Above::open(&at, BridgeGap::Fail, &[]);
@@ -111,8 +111,8 @@ fn lane_of_a_site_whose_input_has_ended_stays_closed_after_a_restore() {
     assert_eq!(above.opened, 0, "it would hold back event time for ever");
 }
 
-/// Event time that the place above hears of while some of two sites are away: never that one is idle, and never more than was
-/// said.
+/// The event times that the parent receives while one or both of two sites are offline. No site may appear idle, and no
+/// watermark may exceed what its site has sent.
 fn hears_while_away(leave: &[&str]) -> Vec<Option<i64>> {
     let (at, root) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
     let mut above = Above::open(&at, BridgeGap::Fail, &[]);
@@ -136,17 +136,17 @@ fn hears_while_away(leave: &[&str]) -> Vec<Option<i64>> {
 }
 
 #[test]
-fn site_that_is_away_is_not_idle_however_busy_others_are() {
+fn offline_site_is_not_idle_however_busy_others_are() {
     assert_eq!(hears_while_away(&["a"]), [Some(100), Some(100), Some(900)]);
 }
 
 #[test]
-fn event_time_stands_still_when_the_place_above_hears_no_site() {
+fn event_time_stalls_when_all_sites_are_offline() {
     assert_eq!(hears_while_away(&["a", "b"]), [Some(100), Some(100)]);
 }
 
 #[test]
-fn lane_of_a_restored_job_begins_with_its_watermark_and_never_goes_back() {
+fn restored_partition_starts_at_its_watermark_and_never_regresses() {
     let (at, directory) = (At::service(), tempfile::tempdir().expect("a temporary directory"));
     let mut sink = below(&at, directory.path(), None).expect("it opens");
     sink.on_watermark(500);
@@ -157,7 +157,7 @@ fn lane_of_a_restored_job_begins_with_its_watermark_and_never_goes_back() {
     drop((above, sink));
     let mut above = Above::open(&at, BridgeGap::Fail, &[position]);
     above.read(|above| above.times == [Some(500)]).expect("before the site has said anything");
-    // The site's job starts from a checkpoint, and its own event time from the beginning.
+    // The site's job restores a checkpoint, and its own event time starts from the beginning.
     let mut sink = below(&at, directory.path(), Some((1, &blob))).expect("it goes on");
     sink.on_watermark(200);
     write(&mut sink, 2, 3..4);

@@ -1,4 +1,4 @@
-//! Which rows a request has.
+//! Tests of which rows a request contains.
 
 use super::*;
 use crate::delivery::options::{Common, NAMES, URL};
@@ -8,7 +8,7 @@ use arrow_array::types::Int64Type;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use std::sync::Arc;
 
-/// Rows are numbers: the tens are the key, and 13 is refused.
+/// A test encoder whose rows are numbers: the tens digit is the key, and 13 is rejected.
 struct Numbers {
     key: Vec<u8>,
     folds: bool,
@@ -36,7 +36,7 @@ impl Encode for Numbers {
     }
 }
 
-/// The requests of these rows, of 3 each.
+/// Encodes these rows into requests of 3 rows each.
 fn requests(folds: bool, rule: &str, numbers: &[i64]) -> Result<(Vec<String>, u64)> {
     let pairs = [("url", "http://h"), ("sink.batch.max-rows", "3"), ("sink.on-client-error", rule)];
     let rules = [("fail", OnClientError::Fail), ("drop", OnClientError::Drop)];

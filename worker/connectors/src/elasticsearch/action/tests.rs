@@ -1,4 +1,4 @@
-//! Documents and their ids.
+//! Tests of documents and their ids.
 
 use super::*;
 use crate::delivery::testing::{options, schema};

@@ -1,4 +1,4 @@
-//! Answers item by item.
+//! Tests of per-item responses.
 
 use super::*;
 use crate::delivery::testing::{self, schema};
@@ -10,7 +10,7 @@ use ef_proto::ids::Epoch;
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
-/// Writes documents 1 to 5 and waits. The ids of each request, what was dropped, and the error.
+/// Writes documents 1 to 5 and waits. Returns the ids in each request, the number of dropped rows, and the error.
 fn write(
     does: impl Fn(usize, &Got) -> Does + Send + Sync + 'static,
     more: &[(&str, &str)],
@@ -32,7 +32,7 @@ fn ids(got: &Got) -> Vec<String> {
     actions.map(|action| action["_id"].as_str().expect("text").to_owned()).collect()
 }
 
-/// Each document's status; those from 400 have a reason.
+/// Responds with a status for each document; statuses of 400 and above have a reason.
 fn answers(got: &Got, status: impl Fn(&str) -> u16) -> Does {
     let item = |id: &String| match status(id) {
         status @ 400.. => format!(r#"{{"index":{{"status":{status},"error":{{"type":"odd","reason":"no {id}"}}}}}}"#),
@@ -67,7 +67,7 @@ fn refused_items_fail_the_job_or_are_counted_while_the_others_arrive() {
 }
 
 #[test]
-fn answer_of_something_else_is_no_delivery() {
+fn non_bulk_response_is_not_a_delivery() {
     let (sent, _, error) =
         write(|_, _| Does::Says(200, "", "<html>".into()), &[("sink.bulk-flush.backoff.max-retries", "1")]);
     assert_eq!(sent.len(), 2);
@@ -75,7 +75,7 @@ fn answer_of_something_else_is_no_delivery() {
 }
 
 #[test]
-fn deletion_of_what_is_not_there_has_done_its_work() {
+fn deleting_a_missing_document_succeeds() {
     let verdict = |text: &str| verdict(&serde_json::from_str(text).expect("JSON"));
     assert_eq!(verdict(r#"{"delete":{"status":404}}"#), Verdict::Delivered);
     assert_eq!(verdict(r#"{"index":{"status":404}}"#), Verdict::Refused);

@@ -1,4 +1,4 @@
-//! What a table says.
+//! Tests of the table options.
 
 use super::*;
 use crate::delivery::testing::{refusal, schema};
@@ -6,7 +6,7 @@ use crate::elasticsearch::Elasticsearch;
 use ef_proto::schema::{DataType, Unit};
 
 #[test]
-fn options_of_flink_are_taken_and_what_does_not_fit_is_refused() {
+fn flink_options_are_accepted_and_invalid_ones_refused() {
     let columns = schema(&[("id", DataType::Int64), ("ts", DataType::Timestamp(Unit::Milli))]);
     let table = Table { name: "t", columns: &columns, primary_key: &[], changelog: false };
     let basic = [("hosts", "http://h:9200"), ("index", "t-{ts|yyyy-MM-dd}")];

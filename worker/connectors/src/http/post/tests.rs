@@ -1,4 +1,4 @@
-//! Answers and what they mean.
+//! Tests of how responses are classified.
 
 use super::super::body::Batch;
 use super::super::testing::*;
@@ -65,7 +65,7 @@ fn request_has_the_rows_the_headers_and_a_key() {
 }
 
 #[test]
-fn what_passes_is_tried_again_and_what_does_not_is_told() {
+fn temporary_errors_are_retried_and_permanent_ones_reported() {
     for (does, again, expected) in [
         (Does::Says(503, "retry-after: 7\r\n", "busy".into()), Some(Some(7_000)), "503 Service Unavailable: busy"),
         (Does::Says(429, "", String::new()), Some(None), "429 Too Many Requests"),
@@ -92,7 +92,7 @@ fn what_passes_is_tried_again_and_what_does_not_is_told() {
 }
 
 #[test]
-fn conflict_with_an_attempt_without_an_answer_passes() {
+fn conflict_after_an_unanswered_attempt_is_retried() {
     let (url, _said) = service(|count, _| match count {
         0 => Does::HangsUp,
         1 | 2 => Does::Says(409, "retry-after: 3\r\n", "still at it".into()),
@@ -108,7 +108,7 @@ fn conflict_with_an_attempt_without_an_answer_passes() {
         assert!(why.contains("409 Conflict: still at it"), "{why}");
     }
     assert!(matches!(hook.carry(&mut first), Outcome::Delivered));
-    // A refusal for whoever comes first; of rows that were sent before a restore nobody knows.
+    // On a first attempt 409 is a rejection. Whether rows were already sent before a restore is unknown.
     assert!(matches!(hook.carry(&mut first), Outcome::Failed(_)));
     let mut restored = first;
     restored.repeated = true;
@@ -128,7 +128,7 @@ fn conflict_is_a_refusal_where_no_key_is_sent() {
 }
 
 #[test]
-fn refused_rows_are_dropped_only_where_the_table_says_so() {
+fn refused_rows_are_dropped_only_if_configured() {
     let (url, _said) = service(|_, _| Does::Says(422, "", "bad".into()));
     let options = HttpSink { on_client_error: OnClientError::Drop, ..options(&url) };
     match outcome(&options) {
@@ -138,13 +138,13 @@ fn refused_rows_are_dropped_only_where_the_table_says_so() {
 }
 
 #[test]
-fn service_that_is_away_is_tried_again() {
+fn unreachable_service_is_retried() {
     let nobody = Nobody::here();
     assert!(matches!(outcome(&options(&format!("http://{}/", nobody.address))), Outcome::Retry { .. }));
 }
 
 #[test]
-fn secrets_are_in_no_text_even_if_the_service_repeats_them() {
+fn secrets_are_masked_even_if_the_service_echoes_them() {
     let (url, _said) = service(|_, got| Does::Says(403, "", format!("{} {:?}", got.line, got.headers)));
     let (place, _directory) = place_with("hunter2");
     let header = ("Authorization".to_owned(), Template::parse("Bearer ${secret:token}").expect("well-formed"));
@@ -156,7 +156,7 @@ fn secrets_are_in_no_text_even_if_the_service_repeats_them() {
 }
 
 #[test]
-fn addresses_that_nobody_may_reach_are_refused_by_number_and_by_name() {
+fn forbidden_addresses_are_refused_by_ip_and_by_name() {
     for url in ["http://169.254.169.254/latest", "http://[fe80::1]/", "http://[::ffff:169.254.169.254]/"] {
         let error = poster(&options(url), &place(), OPEN).err().expect("refused");
         assert!(error.message.contains("which this worker does not speak to"), "{error}");

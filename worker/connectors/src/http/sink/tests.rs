@@ -1,4 +1,4 @@
-//! Rows through the sink to a service that makes trouble.
+//! Tests of the sink against a service that fails in various ways.
 
 use super::super::testing::*;
 use super::*;
@@ -55,7 +55,7 @@ fn every_row_arrives_in_order_whatever_the_service_does_and_retries_keep_their_k
 }
 
 #[test]
-fn service_is_reached_without_a_request_and_named_when_it_is_away() {
+fn reach_sends_no_request_and_names_an_unreachable_service() {
     let (url, said) = service(|_, _| ok());
     open(options(&url)).reach(Duration::from_secs(20)).expect("it listens");
     assert_eq!(said.try_iter().count(), 0);
@@ -98,7 +98,7 @@ fn refusal_fails_the_next_call_whichever_it_is() {
 }
 
 #[test]
-fn checkpoint_that_waits_for_the_service_ends_when_the_task_is_told_to_leave() {
+fn cancelling_the_task_ends_a_checkpoint_that_waits_for_the_service() {
     let (url, said) = service(|_, _| Does::Says(503, "", String::new()));
     let mut sink = open(options(&url));
     sink.write(&rows(0..2)).expect("queued");

@@ -1,4 +1,4 @@
-//! What the encoder writes is read back by a plain parser, which follows the specification of the protocol.
+//! Tests that read the encoder's output back with a simple parser, which follows the protocol specification.
 
 use super::*;
 use crate::connector::Table;
@@ -29,7 +29,7 @@ struct Point {
 struct Parser<'a> {
     text: &'a [u8],
     at: usize,
-    /// What a backslash takes the meaning of. None: anything, and so itself.
+    /// The characters that a backslash escapes. None: any character, including a backslash.
     escaped: Option<&'static [u8]>,
 }
 
@@ -45,7 +45,7 @@ impl Parser<'_> {
         found
     }
 
-    /// Up to one of `ends`, which is left.
+    /// Reads up to one of `ends`, without consuming it.
     fn word(&mut self, ends: &[u8]) -> String {
         let mut word = Vec::new();
         while !ends.contains(&self.text[self.at]) {
@@ -125,7 +125,7 @@ struct Row {
     time: i64,
 }
 
-/// Tags `tag` and `a ,=b`, the others are fields.
+/// An encoder with the tags `tag` and `a ,=b`; the other columns are fields.
 fn lines(server: Option<&str>) -> (Lines, Schema) {
     let (text, ts) = (DataType::String, DataType::Timestamp(Unit::Micro));
     let columns = [
@@ -181,7 +181,7 @@ fn expected(row: &Row) -> Point {
     }
 }
 
-/// Most of them have a meaning to the protocol.
+/// Mostly characters that are special in the protocol.
 const NASTY: &str = "([ ,=\"'\\\\\n\r\t#aiu1é😀]|true|NaN){0,6}";
 
 fn row() -> impl Strategy<Value = Row> {
@@ -214,7 +214,7 @@ proptest! {
                 }
             }
         }
-        // All servers read what is written without knowing which it is.
+        // Output written without a `'server'` option must be readable by all servers.
         let readers: &[&str] = match server {
             Some("influxdb") => &["influxdb"],
             Some("questdb") => &["questdb"],
@@ -233,7 +233,7 @@ proptest! {
 }
 
 #[test]
-fn what_no_line_can_hold_is_named_with_column_and_value() {
+fn unencodable_value_is_reported_with_column_and_value() {
     let plain = Row { tag: Some("a".into()), odd: "b".into(), n: Some(1), d: None, s: None, b: None, time: 5 };
     let text = |text: &str| Some(text.to_owned());
     for (server, row, expected) in [

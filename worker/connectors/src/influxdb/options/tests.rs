@@ -1,4 +1,4 @@
-//! What a table says, and what is made of its columns.
+//! Tests of the table options, and of how columns become tags, fields and time.
 
 use super::*;
 use crate::delivery::testing::{options, refusal, schema};
@@ -12,7 +12,7 @@ fn columns() -> Schema {
 
 const KEY: [&str; 3] = ["ts", "site", "id"];
 
-/// Tags, time, path and query.
+/// Parses the options, and returns the tags, the time column, and the path with its query.
 fn parsed(key: &[&str], pairs: &[(&str, &str)]) -> (Vec<usize>, usize, String) {
     let (columns, primary_key) = (columns(), key.iter().map(|name| name.to_string()).collect::<Vec<_>>());
     let table = Table { name: "t", columns: &columns, primary_key: &primary_key, changelog: false };

@@ -1,4 +1,4 @@
-//! Requests, and answers that name rows.
+//! Tests of requests, and of responses that name rejected rows.
 
 use super::*;
 use crate::connector::Table;
@@ -10,7 +10,7 @@ use ef_proto::ids::Epoch;
 use ef_proto::schema::{DataType, Unit};
 use std::sync::Arc;
 
-/// Writes points 1 to 5 and waits. What came, what was dropped, and the error.
+/// Writes points 1 to 5 and waits. Returns the received requests, the number of dropped rows, and the error.
 fn write(
     does: impl Fn(usize, &Got) -> Does + Send + Sync + 'static,
     more: &[(&str, &str)],

@@ -1,5 +1,5 @@
-//! What a checkpoint keeps of a sink's unpublished rows: the slots of this subtask, their epochs, and the rows
-//! themselves if they are few. More rows are in files of the same checkpoint.
+//! The checkpointed state of a sink's unpublished rows: the slots (transactional ids) of this subtask, their epochs,
+//! and the rows themselves if they are few. Larger amounts are in files of the same checkpoint.
 
 use crate::error::{Error, Result};
 use bytes::Bytes;
@@ -26,7 +26,7 @@ pub struct SlotState {
     /// The job that the slot belongs to. A job that starts from its savepoint reads the slot.
     #[prost(string, tag = "3")]
     pub job: String,
-    /// The topic of the marker.
+    /// The topic for which the commit marker is stored.
     #[prost(string, tag = "4")]
     pub topic: String,
     /// The newest epoch that is known to be completely in Kafka.
@@ -84,14 +84,14 @@ mod tests {
     use super::super::spool::{Held, Segment};
     use super::*;
 
-    /// Of a build that sent every epoch in one transaction.
+    /// A blob written by a build that sent every epoch in one transaction.
     const BEFORE_PARTS: &str = "\
         080112670a09702d6a2d312d302d311a016a22036f75742804321a08051001180c2081d89e8802320c03010000006b02\
         0000007631323208061090bf0518c096b102204d2a23702d6a2d312d302d312e30303030303030303030303030303030\
         303030362e726f77733803";
 
     #[test]
-    fn checkpoint_of_before_there_were_parts_is_read_whole() {
+    fn checkpoint_from_before_partial_epochs_is_read() {
         let hex = |at: usize| u8::from_str_radix(&BEFORE_PARTS[at..at + 2], 16).expect("hexadecimal");
         let bytes: Vec<u8> = (0..BEFORE_PARTS.len()).step_by(2).map(hex).collect();
         let blob = Blob::decode(&bytes).expect("it is read");

@@ -1,5 +1,5 @@
-//! How many bytes of rows one transaction carries. Kafka aborts a transaction that lasts longer than its time limit, however
-//! much is moving, so the size follows what the link has carried.
+//! Decides how many bytes of rows one transaction carries. Kafka aborts a transaction that exceeds its timeout, even if
+//! it is making progress, so the size adapts to the link's measured throughput.
 
 /// Initial estimate: a link of half a megabit per second.
 const FIRST_BYTES_A_MS: u64 = 64;
@@ -29,12 +29,12 @@ impl Budget {
         self.bytes
     }
 
-    /// Whether Kafka has aborted a transaction of this duration.
+    /// Whether a transaction of this duration has exceeded Kafka's timeout.
     pub fn is_over(&self, took_ms: u64) -> bool {
         took_ms >= self.time_ms
     }
 
-    /// A transaction has succeeded. If it was much smaller than allowed, it says nothing about the link.
+    /// Records a successful transaction. One that was much smaller than allowed reveals nothing about the link.
     pub fn carried(&mut self, bytes: u64, took_ms: u64) {
         if bytes < self.bytes / 2 {
             return;
@@ -46,7 +46,7 @@ impl Budget {
         }
     }
 
-    /// A transaction has failed, for whatever reason: the next one has half the size.
+    /// Records a failed transaction, whatever the reason: the next one has half the size.
     pub fn failed(&mut self, bytes: u64) {
         // A transaction without rows has only a marker.
         if bytes > 0 {
@@ -59,7 +59,8 @@ impl Budget {
 mod tests {
     use super::*;
 
-    /// Over a link of this speed: transactions that were aborted until so much was through, and the largest that was not.
+    /// Sends `total` bytes over a link of this speed. Returns the number of aborted transactions, and the size of the
+    /// largest successful one.
     fn send(total: u64, bytes_a_ms: u64, time_ms: u64) -> (u32, u64) {
         let mut budget = Budget::new(time_ms);
         let (mut sent, mut aborted, mut largest) = (0, 0, 0);
@@ -81,11 +82,11 @@ mod tests {
     #[test]
     fn a_gigabyte_gets_through_a_link_of_any_speed() {
         let five_minutes = 300_000;
-        // Ten megabits a second: no attempt is in vain.
+        // Ten megabits a second: no transaction is aborted.
         assert_eq!(send(1 << 30, 1250, five_minutes).0, 0);
-        // Some kilobits.
+        // A link of a few kilobits a second.
         assert!(send(64 << 20, 2, five_minutes).0 <= 6);
-        // In a data centre a transaction soon carries all that one may.
+        // In a data centre, transactions soon reach the maximum size.
         assert_eq!(send(4 << 30, 100_000, five_minutes), (0, BYTES_MAX));
         // Five seconds for a transaction, and a quota of a megabyte a second.
         assert!(send(50 << 20, 1000, 5000).0 <= 1);

@@ -1,6 +1,6 @@
-//! A thread beside the task that writes permitted rows to Kafka: it executes the actions of the rules in `slot`, one
-//! at a time, and reports the results to the sink. It waits for brokers as long as necessary, so that the task need
-//! not.
+//! A background thread that writes the rows of completed checkpoints to Kafka: it executes the actions of the state
+//! machine in `slot`, one at a time, and reports the results to the sink. It waits for brokers as long as necessary, so
+//! that the task need not.
 
 use super::deliveries::{Failed, marker_group};
 use super::mark::Mark;
@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-/// A slot of this subtask.
+/// A slot (a transactional id and its pending rows) that this subtask owns.
 pub struct Owned {
     pub id: String,
     pub subtask: u32,
@@ -46,7 +46,7 @@ impl Owned {
 #[derive(Default)]
 pub struct State {
     pub slots: Vec<Owned>,
-    /// Epochs up to this one are recorded.
+    /// Checkpoints up to this epoch have completed, so their rows may be sent.
     pub permitted: u64,
     /// Set if keys may have moved between subtasks: the epoch of the checkpoint from which the task was restored.
     pub restored: Option<u64>,
@@ -62,7 +62,7 @@ impl State {
         self.restored.is_none_or(settled)
     }
 
-    /// Whether permitted rows wait for Kafka.
+    /// Whether rows of completed checkpoints are still to be sent to Kafka.
     pub fn is_sending(&self) -> bool {
         self.slots.iter().any(|slot| !slot.rules.is_settled(self.permitted))
     }
@@ -106,8 +106,7 @@ impl Committer {
             let mut targets: Vec<Transactions> = lock(&of_thread.state).slots.iter().map(&mut connect).collect();
             of_thread.run(&mut targets);
         };
-        // The thread ends soon after it is told to stop. The task does not join it, because it may be waiting for a
-        // broker.
+        // The thread ends soon after the stop flag is set. The task does not join it, because it may be waiting for a broker.
         thread.spawn(run).map_err(|e| Error::new(Code::Unavailable, format!("cannot start a thread: {e}")))?;
         Ok(Committer { shared })
     }
@@ -116,12 +115,12 @@ impl Committer {
         lock(&self.shared.state)
     }
 
-    /// Rows were added, or permitted.
+    /// Wakes the thread after rows were added, or their checkpoint has completed.
     pub fn wake(&self) {
         self.shared.changed.notify_all();
     }
 
-    /// Blocks until `done`. Err: the task was cancelled, or the committer has failed for good.
+    /// Blocks until `done` holds. Err: the task was cancelled, or the committer has failed permanently.
     pub fn wait(&self, left: &AtomicBool, done: impl Fn(&State) -> bool) -> Result<()> {
         let mut state = lock(&self.shared.state);
         loop {
@@ -132,7 +131,7 @@ impl Committer {
                 return Ok(());
             }
             if left.load(Ordering::Relaxed) {
-                return Err(Error::new(Code::Unavailable, "the task was told to leave while it waited for Kafka"));
+                return Err(Error::new(Code::Unavailable, "the task was cancelled while it waited for Kafka"));
             }
             state = unpoisoned(self.shared.changed.wait_timeout(state, Duration::from_millis(20))).0;
         }
@@ -202,10 +201,11 @@ impl Shared {
                 Outcome::MarkerLost { known, found } => {
                     let found = found.map_or("none".into(), |found| found.to_string());
                     let message = format!(
-                        "transactional id `{}`: the checkpoint knows that its rows up to {known} are in topic `{}`, but \
-                         Kafka knows of {found} (group `{}` has expired, or the topic was made anew); whether the rows \
-                         behind are there cannot be known: set 'sink.marker-lost' to 'assume-committed' (they may be \
-                         missing) or 'assume-lost' (they may be there twice)",
+                        "transactional id `{}`: the checkpoint knows that its rows up to {known} are in \
+                         topic `{}`, but Kafka knows of {found} (group `{}` has expired, or the topic was \
+                         recreated); whether the later rows are there cannot be known: set \
+                         'sink.marker-lost' to 'assume-committed' (they may be missing) or 'assume-lost' \
+                         (they may be there twice)",
                         slot.id,
                         slot.topic,
                         marker_group(&slot.id),

@@ -1,5 +1,5 @@
-//! The reports of brokers to a sink: which rows were delivered, why a call failed, and whether the error ends by
-//! itself, needs another producer, or needs the user.
+//! Delivery reports and errors of a Kafka sink: which rows were delivered, why a call failed, and whether the error is
+//! temporary, needs a new producer, or must be fixed by the user.
 
 use super::super::client::{self, Context};
 use super::refusal::Refusal;
@@ -14,12 +14,12 @@ use rdkafka::producer::ProducerContext;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// The group that holds the marker of a transactional id.
+/// The consumer group that holds the commit marker of a transactional id.
 pub fn marker_group(id: &str) -> String {
     format!("{id}.m")
 }
 
-/// Why an action has failed.
+/// Why a request of the Kafka sink has failed, and whether a retry can succeed.
 #[derive(Debug)]
 pub enum Failed {
     /// The action may succeed later, or its result is unknown.
@@ -30,10 +30,10 @@ pub enum Failed {
     Forever(Error),
 }
 
-/// The sink that sends the requests, for messages.
+/// Identifies a Kafka sink in error messages, and reports its stalls.
 #[derive(Clone)]
 pub struct Whose {
-    /// `table "t"`.
+    /// The prefix of messages, like `table "t"`.
     pub name: String,
     pub topic: String,
     /// The transactional id; empty without transactions.
@@ -45,7 +45,7 @@ pub struct Whose {
 }
 
 impl Whose {
-    /// `record`: size of the largest refused record, or 0.
+    /// Converts a Kafka error into a message for the user. `record`: size of the largest rejected record, or 0.
     pub fn explain(&self, error: &KafkaError, context: &Context, record: usize) -> Error {
         let cause = cause(error, context);
         let what = match cause {
@@ -61,7 +61,7 @@ impl Whose {
         Error::new(error.code, format!("{}: {}", self.name, error.message))
     }
 
-    /// `record`: as for [`Whose::explain`].
+    /// Classifies a Kafka error. `record`: see [`Whose::explain`].
     pub fn failed(&self, error: &KafkaError, context: &Context, record: usize) -> Failed {
         let explained = self.explain(error, context, record);
         let Some(code) = cause(error, context) else { return Failed::ForNow(explained.message) };
@@ -81,7 +81,7 @@ impl Whose {
     /// The error of a call that timed out, with the client's last report.
     pub fn not_answered(&self, context: &Context, stop: &AtomicBool) -> Failed {
         if stop.load(Ordering::Relaxed) {
-            return Failed::ForNow("the task has left".into());
+            return Failed::ForNow("the task was cancelled".into());
         }
         Failed::ForNow(self.silence(context))
     }
@@ -91,7 +91,7 @@ impl Whose {
     }
 }
 
-/// The last error that the client reported during a call that timed out.
+/// The cause of an error. For a timeout, this is a permanent error that the client reported meanwhile, if any.
 fn cause(error: &KafkaError, context: &Context) -> Option<RDKafkaErrorCode> {
     let code = error.rdkafka_error_code()?;
     let refusal = context.last().filter(|report| client::is_silence(code) && client::is_refusal(report.code));
@@ -108,7 +108,7 @@ fn refusal(code: RDKafkaErrorCode, record: usize) -> Option<Refusal> {
     }
 }
 
-/// An error that does not end by itself.
+/// Whether the error persists until the user changes something.
 fn is_permanent(code: RDKafkaErrorCode) -> bool {
     use RDKafkaErrorCode as E;
     client::is_refusal(code)
@@ -124,9 +124,9 @@ pub struct Deliveries {
     delivered: AtomicU64,
     failures: AtomicU64,
     failed: Mutex<Option<KafkaError>>,
-    /// Size of the largest record that was too large, or was in a batch that was.
+    /// Size of the largest record that was rejected as too large, alone or with its batch.
     too_large: AtomicUsize,
-    /// Numbers of delivered records since the last call that took them.
+    /// Sequence numbers of the records delivered since the last `take_acknowledged`.
     acknowledged: Mutex<Vec<usize>>,
 }
 
@@ -148,13 +148,13 @@ impl Deliveries {
         &self.context
     }
 
-    /// The brokers have responded, or no response is expected.
+    /// Clears the stall reason: the brokers have responded, or no response is expected.
     pub fn answered(&self) {
         self.errors.store(self.context.errors(), Ordering::Relaxed);
         self.whose.server.clear();
     }
 
-    /// Rows wait for the brokers: reports an obstacle if connections have failed since the last response.
+    /// Called while rows wait for the brokers: reports a stall reason if connections have failed since the last response.
     pub fn waits(&self) {
         if self.context.errors() > self.errors.load(Ordering::Relaxed) {
             self.whose.tell(&self.whose.silence(&self.context));
@@ -174,7 +174,7 @@ impl Deliveries {
         lock(&self.failed).clone()
     }
 
-    /// Errors so far stay counted, but no longer fail a call.
+    /// Clears the failure: past errors stay counted, but no longer fail a call.
     pub fn forgive(&self) {
         *lock(&self.failed) = None;
     }

@@ -1,5 +1,6 @@
-//! Rows that are sent at once. At least once: a barrier waits until the brokers have acknowledged all rows before it.
-//! None: nothing waits, and undelivered rows are counted and logged.
+//! The Kafka sink without transactions, which sends rows immediately. With at-least-once, a barrier waits until the
+//! brokers have acknowledged all earlier rows. With guarantee `none`, nothing waits, and undelivered rows are counted
+//! and logged.
 
 use super::committer::{Committer, State};
 use super::rows::Rows;
@@ -13,7 +14,7 @@ use std::sync::atomic::Ordering;
 pub struct Direct {
     rows: Rows,
     sender: Sender,
-    /// Writes the rows of a checkpoint that was made with exactly-once. New rows are sent after them.
+    /// Writes the pending rows of a checkpoint that was taken with exactly-once. New rows are sent after them.
     before: Option<Committer>,
     bytes: u64,
 }

@@ -1,11 +1,12 @@
-//! How far the rows of a slot are in Kafka, as the marker and the checkpoint hold it.
+//! The position up to which the rows of a slot are in Kafka, as stored in the commit marker and in the checkpoint.
 //!
-//! Both hold the newest epoch that is there as a whole. Where an epoch goes in several transactions they also hold how many
-//! bytes of the next epoch's spool are there. A marker or a checkpoint without that number means that none is.
+//! Both store the newest epoch that is completely in Kafka. If an epoch is sent in several transactions, they also
+//! store how many bytes of the next epoch's spool are there. A marker or checkpoint without that number means zero
+//! bytes.
 
 use std::fmt;
 
-/// All epochs before this one are in Kafka, and this part of the epoch itself.
+/// A commit position: all epochs before `epoch` are in Kafka, and `part` of that epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mark {
     pub epoch: u64,
@@ -14,12 +15,12 @@ pub struct Mark {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
-    /// The records in this many bytes of its spool.
+    /// The records in the first this many bytes of the epoch's spool.
     Bytes(u64),
     Whole,
 }
 
-/// The prefix of the number in the metadata of the marker's offset.
+/// The prefix of the byte count in the metadata of the marker's offset.
 const NEXT_BYTES: &str = "next-epoch-bytes=";
 
 impl Mark {
@@ -55,7 +56,7 @@ impl Mark {
         (whole as i64, next_bytes.map_or(String::new(), |bytes| format!("{NEXT_BYTES}{bytes}")))
     }
 
-    /// None: the metadata was written by a newer build.
+    /// Parses a committed offset. None: the metadata was written by a newer build.
     pub fn from_offset(offset: i64, metadata: &str) -> Option<Mark> {
         let next_bytes = match metadata {
             "" => None,

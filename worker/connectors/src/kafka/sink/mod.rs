@@ -1,19 +1,20 @@
 //! The sinks `kafka` and `upsert-kafka`.
 //!
-//! Exactly-once, unless set otherwise, by a write-ahead log: rows of an epoch wait in a [`spool`], which the checkpoint
-//! holds; when the checkpoint has completed, [`committer`] brings them into Kafka by the rules of [`slot`], with a marker in
-//! the same transaction. So a broker that is away fails no checkpoint, no transaction stays open between two of them,
-//! and after any crash the marker tells what is left to send. Rows are visible to readers with read_committed one
-//! checkpoint interval after they were made, and a moment.
+//! Exactly-once, the default, uses a write-ahead log: the rows of an epoch wait in a [`spool`], which is part of the
+//! checkpoint. When the checkpoint has completed, [`committer`] writes them to Kafka, following the state machine in
+//! [`slot`], with a commit marker in the same transaction. So an unreachable broker fails no checkpoint, no transaction
+//! stays open between two checkpoints, and after any crash the marker shows what is left to send. Rows become visible
+//! to read_committed consumers slightly more than one checkpoint interval after they were produced.
 //!
-//! At least once: rows go out as they come, and a barrier waits until the brokers have them all. What a checkpoint of
-//! exactly-once times has left comes before them. What a broker refuses only for a moment [`sender`] sends again.
+//! At-least-once: rows are sent as they arrive, and a barrier waits until the brokers have acknowledged them all.
+//! Pending rows from an exactly-once checkpoint are sent first. [`sender`] resends rows that a broker rejects only
+//! temporarily.
 //!
-//! Who answers for what: subtask s of parallelism p owns what the old subtasks s, s + p, s + 2p … have left. Where that
-//! is more than its own, or the parallelism is another one, keys have moved: it fences the transactional ids and sends
-//! the rows that it was restored with before a checkpoint with rows of its own can complete, so rows of one key stay in
-//! order. A job that starts from another one's savepoint does the same under that job's ids: rows that the other one
-//! has sent meanwhile are not sent again.
+//! Ownership after a restore: subtask s of parallelism p takes over the slots of the old subtasks s, s + p, s + 2p … If
+//! that is more than its own slot, or the parallelism has changed, keys have moved: the subtask fences the
+//! transactional ids and sends the restored rows before a checkpoint with its own rows can complete, so the rows of one
+//! key stay in order. A job that starts from another job's savepoint does the same under that job's ids: rows that the
+//! other job has sent meanwhile are not sent again.
 
 mod blob;
 mod budget;
@@ -75,11 +76,11 @@ const IDLE_MS: &str = "240000";
 /// Timeout for the broker and the topic at a fresh start.
 const START: Duration = Duration::from_secs(30);
 
-/// Limit for rows in memory and in the checkpoint's manifest. Above it, rows go to files however few an epoch has.
+/// Limit for rows in memory and in the checkpoint's manifest. Above it, even a small epoch is written to a file.
 const INLINE_BYTES_MAX: usize = 1 << 20;
 
-/// Opens a subtask. `schema` is without `_op`; `changelog`: batches have that column. `patience`: how long a restored
-/// job waits for a broker at its start; None: it starts without one. `bugs`: negative controls of the tests.
+/// Opens a subtask. `schema` excludes `_op`; `changelog`: batches have that column. `patience`: how long a restored job
+/// waits for a broker at its start; None: it starts without one. `bugs`: planted bugs for tests.
 pub fn sink(
     options: &KafkaSink,
     schema: &Schema,
@@ -109,7 +110,7 @@ pub fn sink(
     if producer.get("connections.max.idle.ms").is_none() {
         producer.set("connections.max.idle.ms", IDLE_MS);
     }
-    // Within a transaction rows are sent until the transaction ends.
+    // Within a transaction, sends are retried until the transaction ends.
     producer.set("acks", "all");
     let fresh = Fresh { budget: Budget::new(transaction_ms), tolerance: Tolerance::new(batch_bytes(&producer)), bugs };
     let consumer = client::config(&options.client, For::Consumer, &place.secrets)?;
@@ -208,7 +209,7 @@ struct ExactlyOnce {
     spool: Spool,
     held: Held,
     spool_bytes_max: u64,
-    /// The free space of the disk with the spool.
+    /// The budget of the disk that holds the spool.
     room: Room,
     /// Reports that the disk or the spool is full.
     shortage: Reporter,
@@ -227,9 +228,9 @@ struct ExactlyOnce {
     bytes: u64,
 }
 
-/// The upload of a snapshot's files.
+/// The upload state of a snapshot's files.
 enum Upload {
-    /// The files are kept until they are uploaded, even if their rows are in Kafka already.
+    /// The files are retained until they are uploaded, even if their rows are already in Kafka.
     UnderWay(#[expect(dead_code, reason = "to hold them")] Vec<Arc<Segment>>),
     Stored(Vec<StateFile>),
 }
@@ -316,7 +317,7 @@ impl Sink for ExactlyOnce {
 
     fn stage(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<Staged>)> {
         self.synced.check()?;
-        // If this checkpoint completed earlier, its rows could overtake the restored ones.
+        // Wait for the restored rows: if this checkpoint completed first, its rows could overtake them.
         self.committer.wait(&self.left, State::restored_is_settled)?;
         let state = self.committer.state();
         let inline: usize =
@@ -327,7 +328,7 @@ impl Sink for ExactlyOnce {
         if let Some(error) = &state.failed {
             return Err(error.clone());
         }
-        // Slots that were taken over are finished.
+        // Only the subtask's own slot gets new rows; slots that were taken over do not.
         let own = state.slots.iter_mut().find(|slot| !slot.inherited);
         let own = own.ok_or_else(|| Error::new(crate::error::Code::Internal, "a kafka sink without a slot"))?;
         if let Some(segment) = segment {
@@ -428,6 +429,6 @@ impl Sink for ExactlyOnce {
 
 impl Drop for ExactlyOnce {
     fn drop(&mut self) {
-        tracing::debug!(table = self.table, "kafka sink leaves");
+        tracing::debug!(table = self.table, "kafka sink is closed");
     }
 }

@@ -1,10 +1,10 @@
-//! Rows without an acknowledgement, in the order in which they were written. A new producer sends them again from the
-//! oldest on, including later ones that were acknowledged, so that the last row of a key stays the last.
+//! Unacknowledged rows, in the order in which they were written. A new producer resends them from the oldest on,
+//! including later ones that were acknowledged, so that the last row of a key stays the last.
 
 use super::record::Record;
 use std::collections::VecDeque;
 
-/// Acknowledged rows are removed from memory when they are more than this and more than half.
+/// Acknowledged rows are removed from memory when they exceed this size and half of the buffer.
 const LEFT_BYTES: usize = 256 << 10;
 
 #[derive(Debug)]
@@ -12,7 +12,7 @@ pub struct Outbox {
     /// The number of the oldest record.
     first: usize,
     records: VecDeque<Waiting>,
-    /// The records, one after the other. Those before `start` are acknowledged.
+    /// The concatenated records. Those before `start` are acknowledged.
     bytes: Vec<u8>,
     start: usize,
 }
@@ -94,7 +94,7 @@ mod tests {
     use rand::{Rng, SeedableRng};
 
     #[test]
-    fn what_is_sent_again_begins_at_the_oldest_record_that_nobody_has_acknowledged() {
+    fn resend_begins_at_the_oldest_unacknowledged_record() {
         let mut chance = SmallRng::seed_from_u64(7);
         let mut outbox = Outbox::new();
         let mut acknowledged = vec![true];

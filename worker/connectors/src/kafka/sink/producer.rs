@@ -1,5 +1,4 @@
-//! What both guarantees need of a producer: its configuration, partitions for records, and information about the
-//! topic.
+//! Producer code that both delivery guarantees share: configuration, partitioning of records, and topic metadata.
 
 use super::deliveries::Deliveries;
 use super::record::Record;
@@ -15,7 +14,7 @@ use std::time::Duration;
 /// Size of the largest record, unless 'properties.max.request.size' is set: the default of client and broker.
 const MESSAGE_BYTES: usize = 1_000_000;
 
-/// Bytes of a record besides its key and value.
+/// Overhead of a record in bytes, besides its key and value.
 const AROUND_BYTES: usize = 512;
 
 /// Memory for rows in the client's queue, unless 'properties.queue.buffering.max.kbytes' is set.
@@ -49,8 +48,8 @@ pub fn number<T: FromStr>(config: &ClientConfig, name: &str) -> Option<T> {
     config.get(name).and_then(|text| text.parse().ok())
 }
 
-/// Shortens timeouts to that of the transaction: the client refuses longer ones, with an error about names that the
-/// user has not written. No call waits longer than the transaction anyway.
+/// Caps timeouts at the transaction timeout: the client rejects longer ones, with an error about properties that the
+/// user has not set. No call waits longer than the transaction anyway.
 pub fn end_with_the_transaction(config: &mut ClientConfig, transaction_ms: u64) {
     for name in ["delivery.timeout.ms", "socket.timeout.ms"] {
         if number::<u64>(config, name).is_some_and(|ms| ms > transaction_ms) {
@@ -63,11 +62,11 @@ pub fn batch_bytes(config: &ClientConfig) -> usize {
     number(config, "batch.size").unwrap_or(BATCH_BYTES)
 }
 
-/// How partitions are chosen for records without a key.
+/// Chooses the partition for records without a key.
 #[derive(Clone, Copy, Debug)]
 pub struct Partitions {
     pub by: SinkPartitioner,
-    /// For `fixed`.
+    /// The subtask index, used by the `fixed` partitioner.
     pub subtask: u32,
     /// The topic's number of partitions, once known.
     pub count: i32,
@@ -144,12 +143,12 @@ mod tests {
     use rdkafka::producer::DefaultProducerContext;
 
     #[test]
-    fn limits_that_are_longer_than_the_transaction_end_with_it() {
+    fn timeouts_are_capped_at_the_transaction_timeout() {
         let broker: MockCluster<'static, DefaultProducerContext> = MockCluster::new(1).expect("the mock starts");
         let mut config = ClientConfig::new();
         config.set("bootstrap.servers", broker.bootstrap_servers()).set("transactional.id", "slot");
         config.set("transaction.timeout.ms", "300000");
-        // 'properties.request.timeout.ms' is the latter.
+        // 'properties.request.timeout.ms' sets `socket.timeout.ms`.
         config.set("delivery.timeout.ms", "600000").set("socket.timeout.ms", "301000");
         assert!(config.create::<BaseProducer>().is_err(), "the client refuses it");
         end_with_the_transaction(&mut config, 300_000);

@@ -6,7 +6,7 @@ use bytes::Buf;
 const HAS_KEY: u8 = 1;
 const HAS_VALUE: u8 = 2;
 
-/// The content of a record. Without a value it is a tombstone.
+/// The key and value of a record to be written to Kafka. Without a value it is a tombstone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
     pub key: Option<&'a [u8]>,
@@ -23,7 +23,7 @@ impl Record<'_> {
         let flag = |is: bool, flag: u8| if is { flag } else { 0 };
         out.push(flag(self.key.is_some(), HAS_KEY) | flag(self.value.is_some(), HAS_VALUE));
         for bytes in [self.key, self.value].into_iter().flatten() {
-            // Records of 4 GiB are refused earlier.
+            // The length fits: records of 4 GiB are rejected earlier.
             out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
             out.extend_from_slice(bytes);
         }
@@ -92,7 +92,7 @@ mod tests {
             prop_assert!(half >= bytes.len() / 2);
             prop_assert_eq!(half + each(&bytes[half..], u64::MAX), bytes.len());
             prop_assert_eq!(at, records.len());
-            // A record without key and value is one byte, which may be missing without a trace; their number is known.
+            // A record without key and value is one byte, so its loss is not detected here; the stored row count detects it.
             if records.last().is_some_and(|last| last.key.or(last.value).is_some()) {
                 let taken = Record::each(&bytes[..bytes.len() - 1], u64::MAX, |_| Ok(())).expect("nothing fails");
                 prop_assert!(taken < bytes.len() - 1);

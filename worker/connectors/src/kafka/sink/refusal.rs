@@ -1,9 +1,9 @@
-//! Errors of rows that a new producer may avoid.
+//! Send errors that a new producer may avoid.
 //!
 //! A broker that has just started may not know a topic yet, and the library then fails the rows for this topic. And a
-//! topic's 'max.message.bytes' limits whole batches: its rows may fit in smaller ones.
+//! topic's 'max.message.bytes' limits whole batches, so the rows may fit into smaller batches.
 
-/// How long a topic that existed may be unknown: restarting all brokers in turn takes minutes.
+/// How long a topic that existed may be unknown: a rolling restart of the brokers takes minutes.
 const UNKNOWN_MS: u64 = 5 * 60 * 1000;
 
 /// The library's 'batch.size', unless the table sets it.
@@ -20,7 +20,7 @@ pub enum Refusal {
     TooLarge { record: usize },
 }
 
-/// What has been tried so far, and since when.
+/// Retry state for rejected rows: since when the topic is unknown, and the reduced batch size.
 #[derive(Clone, Copy, Debug)]
 pub struct Tolerance {
     unknown_since_ms: Option<u64>,
@@ -37,12 +37,12 @@ impl Tolerance {
         self.batch_bytes
     }
 
-    /// The refused rows were delivered.
+    /// Resets the timer after the rejected rows were delivered.
     pub fn settled(&mut self) {
         self.unknown_since_ms = None;
     }
 
-    /// Whether a new producer is to send the rows.
+    /// Whether the rows should be retried with a new producer.
     pub fn allows(&mut self, refusal: Refusal, now_ms: u64) -> bool {
         match refusal {
             Refusal::Unknown => now_ms - *self.unknown_since_ms.get_or_insert(now_ms) < UNKNOWN_MS,
@@ -73,7 +73,7 @@ mod tests {
         }
     }
 
-    /// As the library does it: a record that is too large for a batch is alone in one.
+    /// Splits rows into batches as librdkafka does: a record that exceeds the batch size gets a batch of its own.
     fn batches(rows: &[usize], bytes: usize) -> Vec<Vec<usize>> {
         let mut batches: Vec<Vec<usize>> = Vec::new();
         for row in rows {

@@ -1,4 +1,4 @@
-//! Batches to Kafka records: which columns make the key and which the value, and what an upsert's changes become.
+//! Turns batches into Kafka records: which columns form the key and the value, and how the changes of an upsert are encoded.
 
 use super::record::Record;
 use crate::error::{Error, Result};
@@ -12,17 +12,17 @@ use ef_proto::schema::{Field, RowKind, Schema};
 pub struct Rows {
     key: Option<Part>,
     value: Part,
-    /// A deleted row becomes a key without a value. So does the old row of an update, unless the new row follows at
-    /// once: behind a filter it may be missing.
+    /// In upsert mode a deleted row becomes a tombstone. So does the old row of an update, unless the new row follows
+    /// at once: after a filter the new row may be missing.
     upsert: bool,
     /// Largest size of a record's key and value.
     bytes_max: usize,
     table: String,
 }
 
-/// The key or the value of the records.
+/// Encodes the key or the value of the records.
 struct Part {
-    /// None: all columns, including `_op`.
+    /// The encoded columns. None: all columns, including `_op`.
     columns: Option<Vec<usize>>,
     encoder: Box<dyn Encoder>,
     buffer: Vec<u8>,
@@ -68,7 +68,7 @@ impl Part {
 }
 
 impl Rows {
-    /// `schema` is without `_op`; `changelog`: batches have that column.
+    /// `schema` excludes `_op`; `changelog`: batches have that column.
     pub fn new(options: &KafkaSink, schema: &Schema, changelog: bool, bytes_max: usize, place: &Place) -> Result<Rows> {
         let table = &place.table;
         let at = |name: &String| {
@@ -88,7 +88,7 @@ impl Rows {
         let inside = |at: &usize| options.value_has_key || !keys.contains(at);
         let columns: Vec<usize> = (0..schema.len()).filter(inside).collect();
         let fields = columns.iter().map(|at| schema.fields[*at].clone()).collect();
-        // Formats of changelogs need the kind of each row; other formats have no column for it.
+        // Changelog formats need the kind of each row; other formats have no column for it.
         let with_op = changelog && !options.upsert;
         let whole = columns.len() == schema.len() && (with_op || !changelog);
         let value = Part::new(&options.value_format, Schema::new(fields), (!whole).then_some(columns), with_op, place)?;
@@ -131,8 +131,8 @@ impl Rows {
             (None, value) => format!("that begins {}", beginning(value.unwrap_or_default())),
         };
         Error::invalid(format!(
-            "table `{}`: a row {shown} makes a record of {} bytes, more than {}; 'properties.max.request.size' and the \
-             topic's 'max.message.bytes' say how large one may be",
+            "table `{}`: a row {shown} makes a record of {} bytes, more than {}; \
+             'properties.max.request.size' and the topic's 'max.message.bytes' limit its size",
             self.table,
             record.bytes(),
             self.bytes_max

@@ -1,6 +1,6 @@
-//! Sends rows at once, and makes sure that they arrive: rows without an acknowledgement are kept, and are sent again
-//! by a new producer if [`refusal`](super::refusal) allows it. If the guarantee allows losses, no rows are kept, and
-//! lost ones are counted.
+//! Sends rows immediately, and makes sure that they arrive: unacknowledged rows are retained, and are resent by a new
+//! producer if [`refusal`](super::refusal) allows it. If the guarantee allows losses, no rows are retained, and lost
+//! ones are counted.
 
 use super::deliveries::{Deliveries, Failed, Whose};
 use super::outbox::Outbox;
@@ -17,13 +17,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Memory for rows from the oldest unacknowledged one on. If one partition does not respond, rows for the others then
-/// wait as well.
+/// Memory limit for the rows from the oldest unacknowledged one on. At the limit, one unresponsive partition blocks the
+/// rows for the others too.
 const OUTBOX_BYTES: usize = 8 << 20;
 
 const PIECE: Duration = Duration::from_millis(100);
 
-/// With guarantee 'none' a barrier still waits this long, so that a job that ends normally loses no rows.
+/// With guarantee 'none' a barrier still waits this many `PIECE` intervals, so that a job that ends normally loses no rows.
 const LOSSY_PIECES: u32 = 100;
 
 pub struct Sender {
@@ -33,7 +33,7 @@ pub struct Sender {
     partitions: Partitions,
     outbox: Outbox,
     tolerance: Tolerance,
-    /// When all records before this number are acknowledged, the last refusal is over.
+    /// When all records before this number are acknowledged, the last rejection is resolved.
     refused_upto: usize,
     lossy: bool,
     /// Rows that the client did not accept, if losses are allowed.
@@ -43,7 +43,7 @@ pub struct Sender {
 }
 
 impl Sender {
-    /// `patience`: how long the start waits for the topic, before it fails; None: the job starts without it.
+    /// `patience`: how long the start waits for the topic before it fails; None: the job starts without the topic.
     pub fn open(
         mut config: ClientConfig,
         whose: Whose,
@@ -52,10 +52,10 @@ impl Sender {
         patience: Option<Duration>,
     ) -> Result<Sender> {
         if !lossy {
-            // Retries of the client neither reorder nor repeat the rows of a partition.
+            // With idempotence, the client's retries neither reorder nor duplicate the rows of a partition.
             config.set("enable.idempotence", "true").set("acks", "all");
             if config.get("delivery.timeout.ms").is_none() {
-                // Rows wait for their brokers without a limit. So does the barrier, whose checkpoint reports it.
+                // Rows wait for their brokers without a timeout. So does the barrier, and its checkpoint reports the delay.
                 config.set("message.timeout.ms", "0");
             }
         }
@@ -104,7 +104,7 @@ impl Sender {
         }
     }
 
-    /// Blocks until all rows have arrived.
+    /// Blocks until the brokers have acknowledged all rows.
     pub fn flush(&mut self) -> Result<()> {
         let mut pieces = 0;
         while self.producer.flush(PIECE).is_err() || !self.outbox.is_empty() {
@@ -154,7 +154,7 @@ impl Sender {
 
     fn stay(&self) -> Result<()> {
         match self.left.load(Ordering::Relaxed) {
-            true => Err(Error::new(Code::Unavailable, "the task was told to leave while it waited for Kafka")),
+            true => Err(Error::new(Code::Unavailable, "the task was cancelled while it waited for Kafka")),
             false => Ok(()),
         }
     }
@@ -171,7 +171,8 @@ impl Sender {
             }
             deliveries.context().warn(&format!("rows are sent again by another producer: {error}"));
             self.config.set("batch.size", self.tolerance.batch_bytes().to_string());
-            // Reports for rows that were already sent arrive before the old producer is dropped, or are given up.
+            // Delivery reports for rows that were already sent either arrive before the old producer is dropped, or are
+            // abandoned.
             self.producer = connect(&self.config, &self.whose)?;
             self.outbox.acknowledge(deliveries.take_acknowledged());
             self.refused_upto = self.outbox.next();

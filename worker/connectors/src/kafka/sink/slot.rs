@@ -1,17 +1,19 @@
-//! The rules by which the rows of one slot come into Kafka exactly once. No I/O and no clock; `committer` executes.
+//! The state machine that writes the rows of one slot to Kafka exactly once. No I/O and no clock; `committer` executes
+//! the actions.
 //!
 //! A slot is a transactional id. Its rows are sent only after the checkpoint that holds them has completed: several
-//! epochs in one transaction where they are small, one epoch in several where it is large. Each transaction also
-//! commits an offset that says how far the rows have come: the marker. Kafka shows both or neither. So whoever owns the
-//! slot, after whatever has happened,
-//! 1. fences: initialises a producer with the slot's transactional id, which ends what others have under way;
-//! 2. reads the marker, only now, when nobody else can move it, and stops if it is newer than the checkpoint that the
-//!    slot comes from: then rows are in Kafka that the job is about to make again;
+//! small epochs in one transaction, or one large epoch in several. Each transaction also commits an offset that records
+//! how far the rows were written: the marker. Kafka makes both visible or neither. So the owner of the slot, after any
+//! failure,
+//! 1. fences: initialises a producer with the slot's transactional id, which ends any open transaction of other producers;
+//! 2. reads the marker, only now that no other producer can move it, and stops if it is newer than the checkpoint that
+//!    the slot was restored from: Kafka then has rows that the job is about to produce again;
 //! 3. drops the rows up to the marker, which are in Kafka, and sends the others.
 //!
-//! After any error the outcome of a transaction is unknown. It is then never aborted and repeated with the same producer:
-//! a late request of the first attempt could take effect inside the second. The slot goes back to 1, with a new producer. So it
-//! does after a transaction whose end may have been asked for twice: the first request may end the next transaction.
+//! After any error the outcome of a transaction is unknown. It is then never aborted and retried with the same
+//! producer, because a late request of the first attempt could take effect inside the second. Instead the slot returns
+//! to step 1, with a new producer. It does the same after a transaction whose end may have been requested twice: the
+//! first request could end the next transaction.
 
 use super::budget::Budget;
 use super::mark::{Mark, Part};
@@ -20,10 +22,11 @@ use ef_proto::connector::MarkerLost;
 use std::collections::VecDeque;
 use std::fmt;
 
-/// Markers of groups without members expire after `offsets.retention.minutes`, a week unless set otherwise.
+/// Interval at which the marker is rewritten. Offsets of groups without members expire after
+/// `offsets.retention.minutes`, a week by default.
 const REFRESH_MS: u64 = 24 * 3600 * 1000;
 
-/// After a start: a job that is started daily and has nothing to send keeps its markers, too.
+/// Delay of the first refresh after a start, so that a job that is restarted daily and has nothing to send keeps its markers too.
 const REFRESH_FIRST_MS: u64 = 60 * 1000;
 
 /// Pause between two attempts; it doubles up to the maximum.
@@ -67,8 +70,8 @@ impl fmt::Display for Action {
 pub enum Event {
     Fenced,
     Marker(Option<Mark>),
-    /// The transaction was committed up to this mark, and took this long. `twice`: a second request to end it may
-    /// still arrive.
+    /// The transaction was committed up to this mark, and took this long. `twice`: a duplicate request to end it may
+    /// still reach Kafka.
     Committed {
         upto: Mark,
         took_ms: u64,
@@ -78,7 +81,7 @@ pub enum Event {
     Unknown,
 }
 
-/// The result of an event.
+/// What a slot reports after an event: progress in Kafka, or a conflict.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome {
     Nothing,
@@ -148,12 +151,13 @@ impl Slot {
         self
     }
 
-    /// Stored in the next checkpoint, so that a later deployment makes the check if this one does not.
+    /// The epoch that the marker has yet to be checked against. It is stored in the next checkpoint, so that a later
+    /// deployment does the check if this one does not.
     pub fn unchecked(&self) -> Option<u64> {
         self.unchecked
     }
 
-    /// Adds rows of an epoch, which are sent when it is permitted. Epochs ascend.
+    /// Adds the rows of an epoch, to be sent when its checkpoint has completed. Epochs must ascend.
     pub fn add(&mut self, epoch: u64, bytes: u64) {
         assert!(self.pending.back().is_none_or(|(last, _)| *last < epoch), "epochs of a slot ascend");
         self.pending.push_back((epoch, bytes));
@@ -168,12 +172,12 @@ impl Slot {
         self.committed
     }
 
-    /// Whether Kafka has aborted a transaction of this duration.
+    /// Whether a transaction of this duration has exceeded Kafka's timeout.
     pub fn is_over(&self, took_ms: u64) -> bool {
         self.budget.is_over(took_ms)
     }
 
-    /// Whether the slot is fenced, and all rows that `permitted` allows are in Kafka.
+    /// Whether the slot is fenced, and all rows up to epoch `permitted` are in Kafka.
     pub fn is_settled(&self, permitted: u64) -> bool {
         self.settled && !self.may_send(permitted)
     }
@@ -195,7 +199,7 @@ impl Slot {
         self.pending.iter().map(|(epoch, bytes)| upto.end_in(*epoch).min(*bytes)).sum()
     }
 
-    /// The end of the next transaction: it includes only permitted epochs, and can be sent before it times out.
+    /// The end of the next transaction: it includes only completed epochs, and is small enough to be sent before it times out.
     fn upto(&self, permitted: u64) -> Option<Mark> {
         let (first, bytes) = *self.pending.front().filter(|(epoch, _)| *epoch <= permitted)?;
         let limit = self.skip() + self.budget.bytes();
@@ -235,7 +239,7 @@ impl Slot {
         }
     }
 
-    /// The result of an `action` from [`Slot::next`]. One action is executed at a time.
+    /// Applies the result of an `action` from [`Slot::next`]. One action is executed at a time.
     pub fn step(&mut self, action: Action, event: Event, now_ms: u64) -> Outcome {
         match (action, event) {
             (_, Event::Unknown) => {
@@ -270,12 +274,12 @@ impl Slot {
     fn marker(&mut self, found: Option<Mark>, now_ms: u64) -> Outcome {
         self.phase = Phase::Ready;
         let known_before = std::mem::replace(&mut self.settled, true);
-        // Negative controls: a transaction with an unknown result is treated as aborted.
+        // Planted bugs: a transaction with an unknown result is treated as aborted.
         if self.bugs.no_marker || (self.bugs.blind_retry && known_before) {
             return Outcome::Nothing;
         }
-        // An epoch that is pending here was created after the checkpoint, by this job: another job did not continue
-        // from it.
+        // A marker for an epoch that is pending here was written by this job after the checkpoint, so it does not
+        // indicate a rewind.
         let ours = |found: Mark| self.pending.iter().any(|(epoch, _)| *epoch == found.epoch);
         if let (Some(found), Some(restored)) = (found, self.unchecked)
             && found.epoch > restored
@@ -288,7 +292,7 @@ impl Slot {
         self.refresh_at_ms.get_or_insert(now_ms + REFRESH_FIRST_MS);
         match (found, self.committed) {
             (found, Some(known)) if found.is_none_or(|found| found < known) => {
-                // No other producer can have newer rows than that.
+                // No other producer can have sent rows newer than `sent`.
                 let doubtful = self.sent.filter(|sent| self.may_send(*sent));
                 match (doubtful, self.on_lost) {
                     (Some(_), MarkerLost::Fail) => {
@@ -297,7 +301,7 @@ impl Slot {
                     }
                     (Some(sent), MarkerLost::AssumeCommitted) => {
                         let stored = self.stored(Mark::whole(sent));
-                        // From here on the marker in Kafka counts.
+                        // From here on the marker in Kafka is authoritative.
                         self.committed = found;
                         return stored;
                     }

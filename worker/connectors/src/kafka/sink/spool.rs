@@ -1,8 +1,9 @@
-//! The rows of one subtask between the operators and Kafka: appended as they come, sealed at a barrier, read back when
-//! their checkpoint has completed. Few rows stay in memory and go into the checkpoint's blob, more go to a file.
+//! Buffers the rows of one subtask on their way to Kafka: appended as they arrive, sealed at a barrier, and read back
+//! when their checkpoint has completed. A few rows stay in memory and are stored in the checkpoint's blob; more are
+//! written to a file.
 //!
-//! Files are this process's working copies: what has to survive a crash is in the checkpoint. They are never changed once
-//! sealed (the store links them), and go with the last one who holds the segment.
+//! The files are this process's working copies: everything that must survive a crash is in the checkpoint. They are
+//! never changed once sealed (the store links them), and are deleted when the last reference to the segment is dropped.
 
 use super::blob::SegmentState;
 use super::record::{Record, torn};
@@ -14,8 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Largest size of an epoch whose rows are stored in the checkpoint's manifest: they need no object of their own, and
-/// the checkpoint no upload.
+/// Maximum size of an epoch whose rows are stored in the checkpoint's manifest. Such rows need no separate object and no upload.
 const INLINE_BYTES: usize = 32 << 10;
 
 /// Size of the buffers: for rows in memory before they are written to the file, and for reading the file.
@@ -35,7 +35,7 @@ pub struct Spool {
     held: Held,
 }
 
-/// The rows of one epoch.
+/// The spooled rows of one epoch.
 #[derive(Debug)]
 pub struct Segment {
     pub epoch: u64,
@@ -74,10 +74,10 @@ impl Spool {
         if self.file.is_none() {
             let directory = &self.directory;
             ef_store::create_directory(directory)
-                .unavailable(|| format!("cannot make the spool's directory `{}`", directory.display()))?;
+                .unavailable(|| format!("cannot create the spool's directory `{}`", directory.display()))?;
             self.files += 1;
             let path = directory.join(format!("{:08}.rows", self.files));
-            let file = File::create(&path).unavailable(|| format!("cannot make the spool `{}`", path.display()))?;
+            let file = File::create(&path).unavailable(|| format!("cannot create the spool `{}`", path.display()))?;
             self.file = Some((file, path));
         }
         let (file, path) = self.file.as_mut().expect("just put there");
@@ -87,8 +87,7 @@ impl Spool {
         Ok(())
     }
 
-    /// Closes the segment with the rows since the last call; None: there are none. `inline`: few rows may stay in
-    /// memory.
+    /// Seals the rows since the last call as a segment; None: there are none. `inline`: a small segment may stay in memory.
     pub fn seal(&mut self, epoch: u64, inline: bool) -> Result<Option<Segment>> {
         if self.rows == 0 {
             return Ok(None);
@@ -133,7 +132,7 @@ impl Segment {
             }
             if let Some(directory) = path.parent() {
                 ef_store::create_directory(directory)
-                    .unavailable(|| format!("cannot make the spool's directory `{}`", directory.display()))?;
+                    .unavailable(|| format!("cannot create the spool's directory `{}`", directory.display()))?;
             }
             std::fs::rename(&from, &path)
                 .unavailable(|| format!("cannot move `{}` to `{}`", from.display(), path.display()))?;
@@ -143,7 +142,7 @@ impl Segment {
         Ok(Segment { epoch, rows, bytes, crc32, content, held, is_intact: AtomicBool::new(false) })
     }
 
-    /// The segment as it is stored in the blob. `name`: that of its staged file, if it has one.
+    /// The segment as it is stored in the blob. `name`: the name of its staged file, if it has one.
     pub fn state(&self, name: &str) -> SegmentState {
         let (file, inline) = match &self.content {
             Content::Inline(bytes) => (String::new(), bytes.clone()),
@@ -274,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_read_back_whether_they_are_few_or_many_or_huge_and_count_until_they_are_let_go() {
+    fn rows_of_any_size_read_back_and_count_until_dropped() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let held = Held::default();
         let mut spool = Spool::new(directory.path().join("spool"), held.clone());
@@ -288,7 +287,7 @@ mod tests {
             assert_eq!(rows(&segment), expected);
             assert_eq!(held.load(Ordering::Relaxed), segment.bytes);
         }
-        // Where there is no more room in memory.
+        // The limit for inline rows is reached, so even a few rows go to a file.
         let expected = fill(&mut spool, 3, 10);
         let segment = spool.seal(9, false).expect("writable").expect("rows");
         assert!(segment.file().is_some() && segment.inline_bytes() == 0);
@@ -300,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_a_segment_are_together_the_whole_and_a_damaged_one_gives_none() {
+    fn parts_add_up_to_the_segment_and_a_damaged_one_yields_none() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let mut spool = Spool::new(directory.path().join("spool"), Held::default());
         for (count, bytes) in [(100, 10), (5000, 400)] {
@@ -316,7 +315,7 @@ mod tests {
                     let reached = read.expect("reads back");
                     assert!(reached >= (at + step).min(segment.bytes), "from {at} to {reached}");
                     at = reached;
-                    // One record at a time for a while is enough.
+                    // Read one record at a time only at first, to keep the test short.
                     if step == 1 && rows.len() == 50 {
                         break;
                     }

@@ -1,6 +1,6 @@
-//! The requests of one slot to Kafka: fences the id, reads the marker, commits rows together with the marker. Errors
-//! that may end by themselves are told apart from those that need the user. The order of the requests is decided in
-//! `slot`.
+//! The requests of one slot to Kafka: fences the transactional id, reads the marker, and commits rows together with the
+//! marker. Temporary errors are distinguished from those that the user must fix. `slot` decides the order of the
+//! requests.
 
 use super::super::client::{self, Context};
 use super::deliveries::{Deliveries, Failed, Whose, marker_group};
@@ -30,10 +30,10 @@ const EVENTS: Duration = Duration::from_millis(1);
 /// The client repeats a request after this time at the earliest, minus a random fifth.
 const REPEATS_MS: u64 = 2_000;
 
-/// If a transaction ended in less time, its end was requested only once.
+/// If ending a transaction took less than this, the client sent the request only once.
 const PROMPT: Duration = Duration::from_millis(REPEATS_MS / 4 * 3);
 
-/// The same limit for the two calls that end a transaction.
+/// Timeouts for the two calls that end a transaction, as numbers of `PIECE` waits.
 #[derive(Clone, Copy, Debug)]
 pub struct Patience {
     pub marker: u32,
@@ -54,7 +54,7 @@ pub struct Transactions {
     consumer_config: ClientConfig,
     partitions: Partitions,
     patience: Patience,
-    /// Number of commits since the last whose response was dropped, if the tests drop responses.
+    /// Number of commits since a response was last dropped, if a test drops responses.
     loses_after: Option<u32>,
     producer: Option<BaseProducer<Deliveries>>,
     group: Option<ConsumerGroupMetadata>,
@@ -74,7 +74,7 @@ impl Transactions {
             let wanted_ms: u64 = number(&producer, name).unwrap_or_default();
             producer.set(name, wanted_ms.max(REPEATS_MS).to_string());
         }
-        // Otherwise new leaders of partitions would also be searched for rarely.
+        // Otherwise the long backoff would also delay the discovery of new partition leaders.
         producer.set("topic.metadata.refresh.fast.interval.ms", "100");
         consumer.set("group.id", marker_group(&whose.id)).set("isolation.level", "read_committed");
         consumer.set("enable.auto.commit", "false");
@@ -131,7 +131,7 @@ impl Transactions {
         let mut wanted = TopicPartitionList::new();
         wanted.add_partition(&self.whose.topic, 0);
         let failed = |error: KafkaError| {
-            // The library's error reports arrive where records would.
+            // The library delivers its error reports through `poll`.
             while let Some(polled) = consumer.poll(Duration::ZERO) {
                 if let Err(told) = polled
                     && let Some(code) = told.rdkafka_error_code()
@@ -163,7 +163,7 @@ impl Transactions {
         }
     }
 
-    /// Reports the result of the last action to the user.
+    /// Reports the failure of the last action as a stall reason, or clears it after a success.
     pub fn tell(&self, failed: Option<&str>) {
         match failed {
             Some(why) => self.whose.tell(why),
@@ -262,10 +262,9 @@ impl Transactions {
             }
         }
         if let Some(error) = deliveries.failure() {
-            // The other rows are reported soon, and one of them may have the cause.
+            // The reports for the other rows arrive soon, and one of them may have the cause.
             let _ = producer.flush(PIECE);
-            // Rows of a failed transaction are purged. The next call returns the actual cause, and does not block
-            // then.
+            // Rows of a failed transaction are purged. The next call returns the actual cause without blocking.
             let purged = error.rdkafka_error_code() == Some(RDKafkaErrorCode::PurgeQueue);
             let marker = self.marker(upto, producer)?;
             let cause = if purged { producer.send_offsets_to_transaction(&marker, group, PIECE).err() } else { None };
@@ -297,7 +296,7 @@ impl Transactions {
                 let sent = insist(&whose, PATIENCE, &producer, &given_up, || {
                     producer.send_offsets_to_transaction(&marker, &group, PIECE)
                 });
-                // The caller may have given up.
+                // The caller may have stopped waiting.
                 let _ = answer.send(sent.map(|()| (producer, group)));
             }
         };
@@ -345,7 +344,7 @@ fn insist(
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        // The user is told before the call is given up.
+        // Report the stall to the user before the call times out.
         producer.poll(EVENTS);
         producer.context().waits();
     }

@@ -1,27 +1,28 @@
-//! Random histories of a fleet, against a plain account: whose rows may be late, and whom event time waits for.
+//! Random histories of a fleet, checked against a simple model of which rows may be late and which sites event time waits for.
 
 use super::*;
 
-/// Between two rows of a site.
+/// Interval between two rows of a site.
 const STEP_MS: i64 = 10_000;
 /// `'offline.max-hold'`.
 const LIMIT_MS: i64 = 600_000;
-/// Rows that come at once.
+/// Number of rows that arrive together.
 const CHUNK: usize = 20;
 
 struct Site {
     name: &'static str,
-    /// Which of two tables it is read by.
+    /// Which of the two tables reads this site.
     input: usize,
-    /// Times of rows that wait there.
+    /// Timestamps of the rows that wait at the site.
     rows: VecDeque<i64>,
     said_ms: Option<i64>,
     is_away: bool,
-    /// Nobody has built it yet, or it was deleted.
+    /// The site does not exist yet, or it was deleted.
     is_gone: bool,
-    /// How long others were connected since it is away.
+    /// How long other sites were connected while this site was offline.
     waited_ms: i64,
-    /// Event time may have gone on without it: the others need not wait, and its rows may be late, each until it has caught up.
+    /// Event time may have advanced without this site. Until it has caught up, the others need not wait for it, and its
+    /// rows may be late.
     given_up: bool,
     may_be_late: bool,
 }
@@ -30,12 +31,12 @@ struct Fleet {
     union: Union,
     sites: Vec<Site>,
     now_ms: i64,
-    /// Windows that end before are over.
+    /// Windows that end before this time have fired.
     fired_ms: i64,
     late: u64,
-    /// Late rows that people were told of, by site and time.
+    /// Late rows that were reported to the user, by site and time.
     told: BTreeMap<(String, i64), u64>,
-    /// First rows of a new site say nothing of those among them that were late.
+    /// Late rows among the first rows of a new site. These are not reported.
     joined: u64,
 }
 
@@ -57,7 +58,7 @@ impl Fleet {
         Fleet { union, sites, now_ms: 0, fired_ms: i64::MIN, late: 0, told: BTreeMap::new(), joined: 0 }
     }
 
-    /// Something happens now and then.
+    /// Occasionally injects a random fault.
     fn fault(&mut self, rng: &mut SmallRng, restarts: bool) {
         let at = rng.random_range(0..self.sites.len());
         let site = &mut self.sites[at];
@@ -68,7 +69,7 @@ impl Fleet {
                 self.union = std::mem::replace(&mut self.union, Union::new([&[], &[]], None)).restart()
             }
             30..32 if site.is_away => site.is_gone = true,
-            // It is built, or comes back with its disk.
+            // The site is created, or returns with its disk.
             32..40 if site.is_gone => {
                 (site.is_gone, site.is_away, site.waited_ms) = (false, false, 0);
                 (site.given_up, site.may_be_late) = (true, true);
@@ -114,7 +115,7 @@ impl Fleet {
         self.fired_ms = self.fired_ms.max(self.union.all.current().unwrap_or(i64::MIN));
     }
 
-    /// The next rows of a site come.
+    /// Delivers the next rows of a site.
     fn bring(&mut self, at: usize, what: &str) {
         let site = &mut self.sites[at];
         let count = site.rows.len().min(CHUNK);
@@ -131,14 +132,14 @@ impl Fleet {
         input.lanes.hear(site.name, time, !site.rows.is_empty(), self.now_ms, input.others_ms);
         site.said_ms = Some(last_ms);
         self.fired();
-        // The others of its table may be ahead of the job.
+        // The other sites of the same table may be ahead of the job's event time.
         let site = &mut self.sites[at];
         let passed_ms = self.fired_ms.max(self.union.inputs[site.input].task.current().unwrap_or(i64::MIN));
         site.may_be_late &= last_ms < passed_ms;
         site.given_up &= last_ms < passed_ms.saturating_sub(NEAR_MS);
     }
 
-    /// After some minutes without a fault event time is where the slowest of those is that it has to wait for.
+    /// After some minutes without a fault, event time must equal that of the slowest site that it has to wait for.
     fn check(&mut self, what: &str) {
         (0..15).for_each(|_| self.step(what));
         let holding = self.sites.iter().filter(|site| !site.is_gone && !site.given_up);
@@ -154,7 +155,7 @@ impl Fleet {
 }
 
 #[test]
-fn rows_are_late_only_where_event_time_had_to_go_on_and_it_waits_for_nobody_else() {
+fn rows_are_late_only_after_a_timeout_and_no_other_site_is_awaited() {
     let (mut late, mut told) = (0, 0);
     for seed in 0..60 {
         let mut rng = SmallRng::seed_from_u64(seed);
@@ -167,7 +168,7 @@ fn rows_are_late_only_where_event_time_had_to_go_on_and_it_waits_for_nobody_else
                 fleet.check(&what);
             }
         }
-        // All come back, and what has waited is read.
+        // All sites reconnect, and their backlog is read.
         for site in fleet.sites.iter_mut().filter(|site| !site.is_gone) {
             site.is_away = false;
         }
@@ -175,7 +176,7 @@ fn rows_are_late_only_where_event_time_had_to_go_on_and_it_waits_for_nobody_else
         let present = fleet.sites.iter().any(|site| !site.is_gone);
         assert!(!present || fleet.now_ms - fleet.fired_ms <= NEAR_MS, "{what}: {} of {}", fleet.fired_ms, fleet.now_ms);
         let known = fleet.told.values().sum::<u64>();
-        // What a job that starts again had not told is not known.
+        // Late rows that the job had not reported before a restart are unknown.
         let unsaid = fleet.late.saturating_sub(known + fleet.joined * CHUNK as u64);
         assert!(restarts || unsaid == 0, "{what}: nobody was told of {unsaid} rows of {}", fleet.late);
         (late, told) = (late + fleet.late, told + known);

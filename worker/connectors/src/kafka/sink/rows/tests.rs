@@ -1,4 +1,4 @@
-//! Which records rows become.
+//! Tests of how rows are encoded as records.
 
 use super::*;
 use arrow_array::{ArrayRef, Int8Array, Int64Array, StringArray};
@@ -85,7 +85,7 @@ fn upserts_write_what_a_key_has_become_and_tombstones_for_deleted_ones() {
         ("{\"k_id\":3}", "-"),
     ];
     expect(records(&upsert, &batch(Some(ops)), 1000), &expected);
-    // What an update takes away behind a filter is gone, if nothing of its key follows.
+    // If a filter lets only the retraction of an update through, it becomes a tombstone.
     let ops = [RowKind::UpdateBefore, RowKind::UpdateBefore, RowKind::UpdateAfter, RowKind::UpdateBefore];
     let gone = [("{\"k_id\":1}", "-"), ("{\"k_id\":2}", "{\"k_id\":2,\"name\":\"b\"}"), ("{\"k_id\":3}", "-")];
     expect(records(&upsert, &batch(Some(ops)), 1000), &gone);
@@ -107,7 +107,7 @@ fn null_in_format_raw_is_no_value_and_no_key() {
 }
 
 #[test]
-fn row_that_no_broker_takes_is_refused_before_it_is_part_of_a_checkpoint() {
+fn oversized_row_is_refused_before_it_enters_a_checkpoint() {
     let plain = options("kafka", &[("format", "json")], false);
     let error = records(&plain, &batch(None), 21).expect_err("too large");
     assert!(error.message.contains("a record of 22 bytes, more than 21"), "{error}");

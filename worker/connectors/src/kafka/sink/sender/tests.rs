@@ -1,4 +1,4 @@
-//! What a broker refuses for a moment arrives all the same: over librdkafka's mock of one, which can be told what to refuse.
+//! Tests that rows which a broker rejects temporarily still arrive. They use librdkafka's mock cluster, which can inject errors.
 
 use super::*;
 use rdkafka::consumer::{BaseConsumer, Consumer};
@@ -19,7 +19,7 @@ impl World {
         cluster.create_topic("t", 1, 1).expect("the mock makes topics");
         let bootstrap = cluster.bootstrap_servers();
         let mut config = ClientConfig::new();
-        // A topic that is not known is taken to be none at once.
+        // Treat an unknown topic as nonexistent at once.
         config.set("bootstrap.servers", &bootstrap).set("topic.metadata.propagation.max.ms", "0");
         let whose = Whose {
             name: "table \"t\"".into(),
@@ -40,7 +40,7 @@ impl World {
         })
     }
 
-    /// Numbers in the topic, in order.
+    /// Reads the numbers in the topic, in order.
     fn read(&self) -> Vec<u32> {
         let mut config = ClientConfig::new();
         config.set("bootstrap.servers", self.cluster.bootstrap_servers()).set("group.id", "g");
@@ -61,7 +61,7 @@ impl World {
         }
     }
 
-    /// Every row is there, and the last ones stand at the end in order.
+    /// Asserts that every row is in the topic, and that the last ones are at the end, in order.
     #[track_caller]
     fn assert_all_arrived(&self) {
         let found = self.read();
@@ -100,8 +100,8 @@ fn a_topic_that_a_broker_has_forgotten_for_a_moment_loses_no_row() {
     world.sender.flush().expect("all arrive");
     world.cluster.topic_error("t", RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART).expect("forgotten");
     while world.sender.refused_upto == 0 {
-        // A refused batch makes the client look for the topic again. The row may be quicker than that and arrive: then
-        // another one follows. One at a time, since the mock forgets the order of several that it has refused.
+        // A rejected batch makes the client refresh the topic's metadata. The row may be delivered before that, and
+        // then another one is sent. Send one at a time, because the mock loses the order of several rejected rows.
         if world.sender.outbox.is_empty() {
             let moved = RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_LEADER_FOR_PARTITION;
             world.cluster.request_errors(RDKafkaApiKey::Produce, &[moved]);
@@ -117,7 +117,7 @@ fn a_topic_that_a_broker_has_forgotten_for_a_moment_loses_no_row() {
 }
 
 #[test]
-fn people_are_told_while_rows_wait_for_brokers() {
+fn stall_is_reported_while_rows_wait_for_brokers() {
     let mut world = World::new();
     world.send(1).expect("sent");
     world.sender.flush().expect("it arrives");

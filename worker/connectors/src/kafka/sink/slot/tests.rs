@@ -1,21 +1,21 @@
-//! Owners of one slot that crash, hang and come back, against a model of Kafka's transactions in which replies get lost
-//! and requests arrive late: every row is in the log once, in order. Each bug that can be switched on is caught.
+//! Simulates owners of one slot that crash, hang and return, against a model of Kafka's transactions in which responses
+//! get lost and requests arrive late. Every row must be in the log once, in order, and each planted bug must be caught.
 
 use super::*;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-/// What Kafka keeps of a transactional id.
+/// A model of Kafka's state for one transactional id.
 #[derive(Default)]
 struct Kafka {
     /// Rows that readers with read_committed see.
     log: Vec<u64>,
-    /// An offset and its metadata.
+    /// The commit marker: an offset and its metadata.
     marker: Option<(i64, String)>,
-    /// Grows with every initialisation; requests of older ones are refused.
+    /// The producer epoch. It grows with every initialisation; requests of older producers are rejected.
     producer: u64,
     open: Option<Open>,
-    /// A commit that is still on its way, of that producer: it ends whatever transaction it meets.
+    /// Commit requests still in flight, by producer. Each ends whichever transaction is open when it arrives.
     late: Vec<u64>,
 }
 
@@ -43,12 +43,12 @@ impl Kafka {
     }
 }
 
-/// In a spool.
+/// The size of a row in a spool.
 fn bytes(row: u64) -> u64 {
     1 + row % 3
 }
 
-/// A checkpoint: what a new owner starts from.
+/// The checkpointed state from which a new owner starts.
 #[derive(Clone, Default)]
 struct Checkpoint {
     epoch: u64,
@@ -59,13 +59,13 @@ struct Checkpoint {
     next_row: u64,
 }
 
-/// What owners do wrong.
+/// Planted bugs of the owners.
 #[derive(Clone, Copy, Debug, Default)]
 struct Faults {
     bugs: Bugs,
-    /// Of a marker only the whole epochs are read.
+    /// Only the complete epochs of a marker are read, not the partial one.
     forgets_parts: bool,
-    /// A producer whose transaction has succeeded is taken for the next one, whatever is still on its way.
+    /// A producer whose transaction has succeeded is reused for the next one, even if requests are still in flight.
     trusts_success: bool,
 }
 
@@ -111,7 +111,7 @@ impl Owner {
         }
     }
 
-    /// The rows of a transaction, and the mark behind the last.
+    /// The rows of a transaction, and the mark after the last row.
     fn rows(&self, skip: u64, upto: Mark) -> (Vec<u64>, Mark) {
         let (mut rows, mut reached) = (Vec::new(), upto);
         for (at, (epoch, of)) in self.segments.iter().filter(|(epoch, _)| *epoch <= upto.epoch).enumerate() {
@@ -136,7 +136,7 @@ impl Owner {
         (rows, reached)
     }
 
-    /// One action, if there is one. Err: the slot cannot go on.
+    /// Executes the next action, if there is one. Err: the slot cannot continue.
     fn act(&mut self, kafka: &mut Kafka, now: u64, chance: &mut SmallRng, healthy: bool) -> Result<(), Outcome> {
         let Some(action) = self.slot.next(self.permitted, now) else { return Ok(()) };
         let took_ms = chance.random_range(0..TIME_MS);
@@ -157,7 +157,7 @@ impl Owner {
             }
             Action::Commit { .. } if self.producer != kafka.producer => Event::Unknown,
             Action::Commit { skip, upto } => {
-                // A begin behind an abort: what was open under this producer is gone.
+                // A new transaction after an abort: what was open under this producer is discarded.
                 kafka.open = Some(Open::default());
                 let (rows, reached) = self.rows(skip, upto);
                 let part = if fails(15) { Some(rows.len() / 2) } else { None };
@@ -174,7 +174,7 @@ impl Owner {
                         }
                         () => {
                             kafka.end(self.producer);
-                            // The client has sent it again, because the first request was not answered.
+                            // The client has resent the commit, because the first request was not answered.
                             let twice = fails(25);
                             if twice {
                                 kafka.late.push(self.producer);
@@ -197,11 +197,11 @@ impl Owner {
     }
 }
 
-/// Of a transaction.
+/// The transaction timeout.
 const TIME_MS: u64 = 1000;
 
-/// Everything that went wrong with this seed. Until the job is upgraded epochs go as a whole, as they did in builds that knew
-/// no parts.
+/// Runs one seed; Err describes what went wrong. Until the simulated upgrade, each epoch is sent in one transaction, as
+/// in builds without partial epochs.
 fn run(seed: u64, faults: Faults) -> Result<(), String> {
     let mut chance = SmallRng::seed_from_u64(seed);
     let mut kafka = Kafka::default();
@@ -217,7 +217,7 @@ fn run(seed: u64, faults: Faults) -> Result<(), String> {
         if step == upgrade {
             owners = vec![Owner::new(&last, budget, faults)];
         }
-        // The youngest is the one that the job believes in; others are zombies.
+        // The newest owner is the job's current one; the others are zombies.
         let youngest = owners.len() - 1;
         match chance.random_range(0..100) {
             0..25 => {
@@ -230,10 +230,10 @@ fn run(seed: u64, faults: Faults) -> Result<(), String> {
             25..45 => {
                 epoch += 1;
                 let checkpoint = owners[youngest].checkpoint(epoch);
-                // Else it is aborted: its rows are part of the next.
+                // Otherwise the checkpoint is aborted, and its rows become part of the next one.
                 if chance.random_range(0..4) > 0 {
                     last = checkpoint;
-                    // The word that it is complete may never come to its owner.
+                    // The completion notification may never reach the owner.
                     if chance.random_range(0..4) > 0 {
                         owners[youngest].permitted = epoch;
                     }
@@ -253,14 +253,14 @@ fn run(seed: u64, faults: Faults) -> Result<(), String> {
                 let which = chance.random_range(0..owners.len());
                 match owners[which].act(&mut kafka, now, &mut chance, false) {
                     Ok(()) => {}
-                    // It learns that it is one.
+                    // The owner learns that it is a zombie.
                     Err(Outcome::Rewound { .. }) if which < youngest => drop(owners.remove(which)),
                     Err(stopped) => return Err(format!("{stopped:?}")),
                 }
             }
         }
     }
-    // All is well from here on: the rest comes in.
+    // No more faults from here on: the remaining rows are delivered.
     let mut owner = Owner::new(&last, parts, faults);
     let mut turns = 0;
     while !owner.slot.is_settled(owner.permitted) {
@@ -300,13 +300,13 @@ fn each_bug_is_caught() {
         Faults { trusts_success: true, ..Faults::default() },
     ] {
         let caught = SEEDS.filter(|seed| run(*seed, faults).is_err()).count();
-        // A late request after a success does harm only where the next transaction has sent half of its rows.
+        // A late request after a success does harm only if the next transaction has sent half of its rows.
         let least = if faults.trusts_success { 20 } else { 100 };
         assert!(caught > least, "{faults:?} is seen by {caught} seeds");
     }
 }
 
-/// Megabytes go in one transaction from the start.
+/// A budget that allows megabytes per transaction from the start.
 fn budget() -> Budget {
     Budget::new(300_000)
 }
@@ -336,11 +336,11 @@ fn lost_marker_stops_the_slot_only_if_rows_depend_on_it() {
     assert_eq!(lost(&[6], MarkerLost::AssumeCommitted).0, six);
     let (outcome, slot) = lost(&[6, 7], MarkerLost::AssumeLost);
     assert_eq!((outcome, slot.next(6, 0)), (Outcome::Nothing, Some(commit(6))));
-    // Rows of this life nobody has sent.
+    // No other producer can have sent the rows of this deployment.
     assert_eq!(lost(&[7], MarkerLost::Fail).0, Outcome::Nothing);
     let (outcome, mut slot) = lost(&[6, 7], MarkerLost::AssumeCommitted);
     assert_eq!((outcome, slot.oldest(), slot.committed()), (six, Some(7), None));
-    // Nor does a failed attempt bring the question up again: what Kafka says then is true.
+    // A failed attempt does not raise the doubt again: the marker read after it is correct.
     slot.step(commit(7), Event::Unknown, 0);
     slot.step(Action::Fence, Event::Fenced, 0);
     assert_eq!(slot.step(Action::ReadMarker, Event::Marker(None), 0), Outcome::Nothing);
@@ -348,7 +348,7 @@ fn lost_marker_stops_the_slot_only_if_rows_depend_on_it() {
 }
 
 #[test]
-fn rows_of_a_part_that_the_checkpoint_knows_are_not_sent_again_though_the_marker_is_lost() {
+fn checkpointed_part_is_not_resent_when_the_marker_is_lost() {
     let part = Mark { epoch: 6, part: Part::Bytes(40) };
     let slot = Slot::new(Some(part), MarkerLost::AssumeLost, budget(), Bugs::default());
     let mut slot = slot.restored_from(6, Some(6));
@@ -359,7 +359,7 @@ fn rows_of_a_part_that_the_checkpoint_knows_are_not_sent_again_though_the_marker
 }
 
 #[test]
-fn marker_of_what_was_staged_before_the_first_look_is_ours() {
+fn marker_for_an_epoch_staged_before_the_first_read_is_ours() {
     let mut slot = Slot::new(None, MarkerLost::Fail, budget(), Bugs::default()).restored_from(6, Some(5));
     slot.add(6, 1);
     slot.step(Action::Fence, Event::Fenced, 0);
@@ -367,7 +367,7 @@ fn marker_of_what_was_staged_before_the_first_look_is_ours() {
     assert_eq!(slot.step(Action::ReadMarker, Event::Marker(found), 0), Outcome::Stored(Mark::whole(6)));
 }
 
-/// Sends all that is pending, over a link that carries so many bytes in a transaction; the sizes that were tried.
+/// Sends all pending rows over a link that carries `link_bytes` per transaction. Returns the attempted sizes.
 fn send_all(slot: &mut Slot, permitted: u64, link_bytes: u64) -> Vec<u64> {
     let (mut now, mut sizes, mut marker) = (0, Vec::new(), None);
     while !slot.is_settled(permitted) {
@@ -394,9 +394,9 @@ fn send_all(slot: &mut Slot, permitted: u64, link_bytes: u64) -> Vec<u64> {
 }
 
 #[test]
-fn an_epoch_that_no_transaction_carries_in_its_time_goes_in_several() {
+fn large_epoch_is_split_into_several_transactions() {
     const MIB: u64 = 1 << 20;
-    // What ten megabits a second carry in five minutes, and what a tenth of that does.
+    // The bytes that ten megabits a second carry in five minutes, and a tenth of that.
     for (link_bytes, in_vain) in [(375 * MIB, 0), (36 * MIB, 0), (4 * MIB, 3)] {
         let mut slot = Slot::new(None, MarkerLost::Fail, budget(), Bugs::default());
         slot.add(1, 1024 * MIB);
@@ -432,7 +432,7 @@ fn small_epochs_go_together_and_attempts_back_off() {
         }
     }
     assert!(slot.is_settled(9));
-    // A day later the marker is written anew, or it would expire.
+    // A day later the marker is rewritten, or it would expire.
     assert_eq!(slot.next(9, REFRESH_MS - 1), None);
     let refresh = commit(5);
     assert_eq!(slot.next(9, REFRESH_MS), Some(refresh));
@@ -459,7 +459,7 @@ fn quiet_slot_refreshes_its_marker_soon_after_a_start() {
 }
 
 #[test]
-fn going_back_behind_what_kafka_has_is_refused_until_a_marker_was_seen_that_is_not_newer() {
+fn rewind_before_the_marker_is_refused_until_an_older_marker_was_seen() {
     let start = |found| {
         let slot = Slot::new(Some(Mark::whole(4)), MarkerLost::Fail, budget(), Bugs::default());
         let mut slot = slot.restored_from(5, Some(5));
@@ -467,7 +467,7 @@ fn going_back_behind_what_kafka_has_is_refused_until_a_marker_was_seen_that_is_n
         assert_eq!(slot.unchecked(), Some(5), "a checkpoint before the look says so");
         (slot.step(Action::ReadMarker, Event::Marker(Some(found)), 0), slot)
     };
-    // The first rows of an epoch are rows, too.
+    // A partly written epoch also counts as a rewind.
     for found in [Mark::whole(7), Mark { epoch: 6, part: Part::Bytes(1) }] {
         let (outcome, slot) = start(found);
         assert_eq!(outcome, Outcome::Rewound { restored: 5, found });
@@ -476,7 +476,7 @@ fn going_back_behind_what_kafka_has_is_refused_until_a_marker_was_seen_that_is_n
     for found in [Mark::whole(5), Mark::whole(4)] {
         let (outcome, mut slot) = start(found);
         assert_eq!((outcome, slot.unchecked()), (Outcome::Stored(found), None));
-        // Its own are newer from here on.
+        // From here on the slot's own markers may be newer than the checkpoint.
         slot.add(6, 1);
         slot.step(commit(6), Event::Unknown, 0);
         slot.step(Action::Fence, Event::Fenced, 0);
