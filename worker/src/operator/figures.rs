@@ -1,8 +1,9 @@
-//! Figures from readings: puts the rows of each key in the order of event time, and sends parts that the aggregate behind
-//! adds up.
+//! Time-series aggregates: sorts each key's readings by event time and emits partial results, which the downstream
+//! aggregate sums.
 //!
-//! A reading waits until the watermark has passed it. So a key's state is its tallies and the readings within the watermark's
-//! delay, however long the windows are. A row is late if a newer one of its key is counted, or its slice is sent.
+//! A reading is buffered until the watermark has passed it. So a key's state is its tallies plus the readings within
+//! the watermark delay, however long the windows are. A row is late if a newer row of its key has been counted, or its
+//! slice has been emitted.
 
 mod series;
 mod tally;
@@ -63,7 +64,7 @@ impl Figures {
         })
     }
 
-    /// Event time has come to `time`.
+    /// Advances event time to `time` and emits what is due.
     fn pass(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<()> {
         let until_ms = time.saturating_sub(self.rules.delay_ms);
         if let Periods::Slices(borders) = &self.rules.periods
@@ -74,7 +75,7 @@ impl Figures {
         self.send_until(until_ms, END_OF_TIME, scope)
     }
 
-    /// Sends the parts of all periods that are due at this time. No value holds after `last_ms`.
+    /// Emits the partial results of all periods due by `until_ms`. No value is carried forward beyond `last_ms`.
     fn send_until(&mut self, until_ms: i64, last_ms: i64, scope: &mut Scope<'_>) -> Result<()> {
         self.series.tick(scope.now_ms);
         while let Some(due) = self.series.due(until_ms, scope.store)? {
@@ -94,7 +95,7 @@ impl Figures {
         Ok(())
     }
 
-    /// `tallies`: those of all figures for each slot.
+    /// Emits one row per slot. `tallies` holds one tally per aggregate for each slot.
     fn send(&self, slots: &[u32], times: Vec<i64>, tallies: &[Tally], scope: &mut Scope<'_>) -> Result<()> {
         let (fields, figures) = (self.output.fields(), &self.rules.figures);
         let nulls =
@@ -112,11 +113,12 @@ impl Figures {
                 columns.push(Arc::new(of_keys.collect::<Float64Array>()));
             }
         }
-        scope.emit(&self.output, columns, "the parts of figures")
+        scope.emit(&self.output, columns, "the partial results of time-series aggregates")
     }
 }
 
-/// The values of a column as numbers, NaN for none. Values that are no DOUBLE are only compared: their hashes stand for them.
+/// Converts a column to doubles, with NaN for NULL. Values of other types are only compared for equality, so their
+/// hashes are used.
 fn numbers(column: &ArrayRef, field: &Field) -> Result<Vec<f64>> {
     let mut numbers: Vec<f64> = match column.data_type() {
         Arrow::Float64 => {
@@ -126,7 +128,7 @@ fn numbers(column: &ArrayRef, field: &Field) -> Result<Vec<f64>> {
         _ => {
             let format = RowFormat::of([field]).invalid(|| format!("values of {} cannot be compared", field.ty))?;
             let rows = format.encode(std::slice::from_ref(column), "values")?;
-            // Without its highest bits no hash is NaN.
+            // Clear the two highest bits, so that no hash is a NaN.
             rows.iter().map(|row| f64::from_bits(hash_bytes(row.as_ref()) >> 2)).collect()
         }
     };
@@ -177,7 +179,7 @@ impl Operator for Figures {
     }
 
     fn on_settled(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<()> {
-        // A slice waits for the watermark, and a session may still go on at this time.
+        // Slices wait for the watermark, and a session may still continue at this time.
         if matches!(self.rules.periods, Periods::Whole) { self.pass(time, scope) } else { Ok(()) }
     }
 

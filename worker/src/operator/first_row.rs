@@ -1,9 +1,9 @@
-//! The first row of each key by time, which is how doubled messages are dropped: it leaves once and is never taken back. By
-//! processing time it leaves at once, by event time when that has reached it, because an earlier row may still come.
+//! Deduplication: emits the first row of each key by time, once, and never retracts it. With processing time it is
+//! emitted at once; with event time only when the watermark reaches it, because an earlier row may still arrive.
 //!
-//! What is kept of a key whose row has left is the key alone. State: see [`Keyed`]; an entry is a byte that says what it is,
-//! and for a row that waits its time and the row. A job that began when such rows were a Top-N has the rows of that
-//! ([`super::top_n`]): all of them have left.
+//! After a key's row is emitted, only the key is retained. State: see [`Keyed`]; an entry is a tag byte, followed for a
+//! buffered row by its time and the row. A job that started when deduplication was planned as a Top-N has Top-N state
+//! ([`super::top_n`]), whose rows all count as emitted.
 
 use super::batches::pick;
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64};
@@ -25,14 +25,15 @@ use std::sync::Arc;
 
 /// Version of the blob.
 const VERSION: u8 = 2;
-/// That of a Top-N.
+/// The blob version of the Top-N operator.
 const TOP_N: u8 = 1;
 
-/// What an entry begins with. The rows of a Top-N begin with 0, 1 or 255: NULL or not in Arrow's row format.
+/// The tag bytes of entries. Top-N rows start with 0, 1 or 255 (the null marker of Arrow's row format), so they cannot
+/// be confused.
 const WAITS: u8 = 2;
 const LEFT: u8 = 3;
 
-/// Bytes that a row takes beside its own.
+/// The estimated memory per row in addition to its data.
 const OVERHEAD: usize = 16;
 
 #[derive(Default)]
@@ -44,7 +45,7 @@ enum First {
 }
 
 impl Entry for First {
-    const OWNER: &'static str = "first rows";
+    const OWNER: &'static str = "a deduplication";
 
     fn put(&self, out: &mut Vec<u8>) {
         match self {
@@ -109,7 +110,7 @@ impl FirstRow {
             numbered: plan.numbered,
             output: output.to_arrow(),
             first: Keyed::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
-            rows: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot wait".into())?,
+            rows: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot be buffered".into())?,
             watermark: i64::MIN,
             untimely: Untimely::default(),
         })
@@ -123,10 +124,10 @@ impl FirstRow {
             columns.push(Arc::new(Int64Array::from_value(1, rows)));
         }
         columns.push(Arc::new(Int8Array::from_value(RowKind::Insert as i8, rows)));
-        scope.emit(&self.output, columns, "the first rows of keys")
+        scope.emit(&self.output, columns, "output of a deduplication")
     }
 
-    /// By processing time: rows leave with the batch that they came with.
+    /// Processing time: emits each new key's first row immediately.
     fn pass(&mut self, batch: &RecordBatch, ids: Vec<u32>, scope: &mut Scope<'_>) -> Result<()> {
         let mut leaving = Vec::new();
         for (row, id) in (0..).zip(ids) {
@@ -139,7 +140,7 @@ impl FirstRow {
         self.emit(columns, leaving.len(), scope)
     }
 
-    /// By event time: the earliest row of each key waits; of equal ones the one that came first.
+    /// Event time: buffers the earliest row of each key; on a tie, the one that arrived first.
     fn hold(&mut self, batch: &RecordBatch, times: &[Option<i64>], there: &[u32], ids: Vec<u32>) -> Result<()> {
         let mut best: HashMap<u32, (i64, u32), RandomState> = HashMap::default();
         for (row, id) in there.iter().zip(ids) {
@@ -149,7 +150,7 @@ impl FirstRow {
                 First::Waits(known, _) => Some(*known),
                 First::None => None,
             };
-            // What has left could have been later than this row: nobody can tell any more.
+            // The row is late: rows with later times may already have been emitted.
             if time_ms <= self.watermark {
                 self.untimely.count_late(1, time_ms, self.watermark);
                 continue;
@@ -217,7 +218,7 @@ impl Operator for FirstRow {
             self.first.settle();
             leaving.sort_by_key(|(time_ms, _)| *time_ms);
             for leaving in leaving.chunks(BATCH_ROWS) {
-                let columns = self.rows.decode(leaving.iter().map(|(_, row)| &**row), "first rows")?;
+                let columns = self.rows.decode(leaving.iter().map(|(_, row)| &**row), "a deduplication")?;
                 self.emit(columns, leaving.len(), scope)?;
             }
         }
@@ -258,7 +259,7 @@ impl Operator for FirstRow {
 }
 
 impl FirstRow {
-    /// Writes the rows of a Top-N on disk anew, as keys whose row has left: last change, no time at which they are due, [`LEFT`].
+    /// Converts on-disk Top-N rows to entries of already emitted keys: last change, no due time, [`LEFT`].
     fn take_over(&mut self, store: &mut dyn Store) -> Result<()> {
         let mut pieces = Pieces::all();
         while let Some(entries) = pieces.next(store, |_, _| Ok(true))? {

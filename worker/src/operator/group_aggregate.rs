@@ -1,7 +1,7 @@
-//! GROUP BY without a window, and SELECT DISTINCT: a changelog. Per input batch and key at most one +I, one -U/+U
-//! pair or one -D leaves, and nothing where nothing changed.
+//! GROUP BY without a window, and SELECT DISTINCT. The output is a changelog: per input batch and key at most one +I,
+//! one -U/+U pair or one -D, and nothing if the result is unchanged.
 //!
-//! A key's value in the store: input rows i64, last update i64, the accumulators.
+//! A key's value in the store: input row count (i64), last update (i64), the accumulators.
 
 mod changed;
 #[cfg(test)]
@@ -23,14 +23,14 @@ use ef_columns::select::concat;
 use ef_proto::plan::{self, Aggregate};
 use ef_proto::schema::{RowKind, Schema};
 
-/// What each key's rows come to.
+/// The accumulators and row counts of all keys.
 struct Groups {
     aggregates: Vec<Aggregate>,
     retracting: bool,
     accumulators: Accumulators,
-    /// How many rows each key has; kept when rows can be retracted.
+    /// The row count of each key; maintained only if rows can be retracted.
     rows: Vec<i64>,
-    /// Rows so far, over all keys.
+    /// The number of rows received so far, over all keys.
     arrived: u64,
 }
 
@@ -82,10 +82,10 @@ impl Values for Groups {
     }
 }
 
-/// Bytes before the accumulators of a value: two numbers.
+/// The size of a stored value's header, which is two `i64`s before the accumulators.
 const HEAD: usize = 16;
 
-/// A number in the head of a value.
+/// Reads the `i64` at offset `at` of a stored value's header.
 fn number_at(value: &[u8], at: usize) -> Result<i64> {
     let number = value.get(..HEAD).and_then(|head| head[at..].first_chunk());
     let number = number.ok_or_else(|| Error::corrupt("a value of a group aggregate's state is cut short"))?;
@@ -96,7 +96,7 @@ pub struct GroupAggregate {
     plan: plan::GroupAggregate,
     schema: SchemaRef,
     state: KeyedState<Groups>,
-    /// Batch in which a group was last touched: each is listed once.
+    /// For each group, the batch that last touched it, so that `touched` lists it only once.
     touched_in: Vec<u32>,
     batch: u32,
     touched: Vec<u32>,
@@ -137,7 +137,7 @@ impl Operator for GroupAggregate {
         if rows == 0 {
             return Ok(());
         }
-        // Before the look-up, which asks what has expired: rows come before the first tick of the clock.
+        // Update the clock before the lookup, which checks expiry: rows can arrive before the first clock tick.
         self.state.tick(scope.now_ms);
         let columns: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         let mut groups = std::mem::take(&mut self.groups);
@@ -159,7 +159,7 @@ impl Operator for GroupAggregate {
             }
         }
         let touched = std::mem::take(&mut self.touched);
-        // What the known keys showed so far.
+        // The previous results of the keys that already existed.
         let known: Vec<u32> = touched.iter().copied().filter(|group| self.state.is_live(*group)).collect();
         let values = &mut self.state.values;
         let old = values.accumulators.finish(&known)?;
@@ -183,7 +183,7 @@ impl Operator for GroupAggregate {
         values.arrived += rows as u64;
         let new = values.accumulators.finish(&touched)?;
 
-        // Rows of the output: (position in `old` or, after those, in `new`; position in `touched`; kind).
+        // Each output row is an index into `old` followed by `new`, an index into `touched`, and a row kind.
         let mut changed = vec![false; known.len()];
         let mut positions = Vec::with_capacity(known.len());
         positions.extend((0..touched.len()).filter(|i| self.state.is_live(touched[*i])));
@@ -195,7 +195,7 @@ impl Operator for GroupAggregate {
         let mut gone = Vec::new();
         for (i, group) in touched.iter().enumerate() {
             let i = i as u32;
-            // A +I of the key has left, and no -D since.
+            // A +I was emitted for the key, and no -D since.
             let emitted = self.state.is_live(*group);
             let exists = !self.plan.retracting || self.state.values.rows[*group as usize] > 0;
             let mut row = |position: u32, kind: RowKind| {
@@ -212,7 +212,7 @@ impl Operator for GroupAggregate {
                 }
                 (true, true) => {}
                 (true, false) => row(at_old, RowKind::Delete),
-                // A retraction of what is not there (its state had expired).
+                // A retraction for an unknown key, whose state has expired.
                 (false, false) => {}
             }
             at_old += u32::from(emitted);

@@ -4,14 +4,14 @@
 pub struct GroupSet(Vec<u64>);
 
 impl GroupSet {
-    /// Of these words, as [`GroupSet::words`] gives them, the key groups in `range`.
+    /// Builds a set from the output of [`GroupSet::words`], keeping only the key groups in `range`.
     pub fn from_words(words: &[u64], range: std::ops::Range<u16>) -> GroupSet {
         let mut set = GroupSet::default();
         GroupSet(words.to_vec()).iter().filter(|group| range.contains(group)).for_each(|group| set.insert(group));
         set
     }
 
-    /// 64 key groups each, the lowest bit first; the last is not 0.
+    /// The bit set as words of 64 key groups, lowest bit first. The last word is not 0.
     pub fn words(&self) -> &[u64] {
         &self.0
     }
@@ -32,7 +32,7 @@ impl GroupSet {
         self.0.is_empty()
     }
 
-    /// Takes one out.
+    /// Removes and returns an arbitrary key group.
     pub fn pop(&mut self) -> Option<u16> {
         let word = self.0.last_mut()?;
         let bit = word.trailing_zeros();
@@ -48,7 +48,7 @@ impl GroupSet {
         self.0.clear();
     }
 
-    /// In order.
+    /// Iterates over the key groups in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u16> {
         let bits = |word: u64| (0..64u16).filter(move |bit| word >> bit & 1 != 0);
         self.0.iter().zip(0u16..).flat_map(move |(word, at)| bits(*word).map(move |bit| at * 64 + bit))
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_set_gives_back_what_went_in_and_survives_as_words() {
+    fn set_keeps_its_members_and_round_trips_through_words() {
         let mut set = GroupSet::default();
         assert!(set.is_empty());
         for group in [3, 700, 64, 63, 3, 65_535] {

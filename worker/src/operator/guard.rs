@@ -1,5 +1,5 @@
-//! Counts the rows of a table on `'connector' = 'model-guard'`. A row adds its counts to its version's; a row that is taken back
-//! subtracts them.
+//! Counts the rows written to a table with `'connector' = 'model-guard'`. A row adds its counts to those of its model
+//! version; a retraction subtracts them.
 
 use super::batches::take_retractions;
 use super::tallies::Tallies;
@@ -31,7 +31,8 @@ impl Operator for Guard {
         let columns: Vec<_> = batch.columns().iter().map(|column| column.as_primitive::<Int64Type>()).collect();
         let mut sums: BTreeMap<u32, Vec<i64>> = BTreeMap::new();
         for (row, retracts) in retractions.into_iter().enumerate() {
-            // A sum of no rows is NULL, and so is the version of rows that came before the first one.
+            // Treat NULL as 0: a sum over no rows is NULL, and so is the version of rows that arrived before the first
+            // model version.
             let number = |column: usize| if columns[column].is_valid(row) { columns[column].value(row) } else { 0 };
             let sums = sums.entry(u32::try_from(number(0)).unwrap_or(0)).or_insert_with(|| vec![0; columns.len() - 1]);
             for (column, sum) in (1..).zip(sums) {

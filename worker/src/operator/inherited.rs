@@ -1,4 +1,4 @@
-//! State of an older text for the operator that goes on with it: the values in its store, as this operator writes them.
+//! Migrates state inherited from a previous revision of the job: rewrites the stored values into the new operator's format.
 
 use super::accumulate::Rewrite;
 use super::session;
@@ -11,19 +11,19 @@ pub struct Inherited {
     rewrite: Rewrite,
 }
 
-/// What stands before the aggregates' states.
+/// The layout of a stored value's header, which precedes the accumulator state.
 enum Layout {
-    /// So many bytes, then one state.
+    /// A header of this many bytes, then one group's state.
     Head(usize),
-    /// How many sessions there are, their times, and the state of each.
+    /// The number of sessions, their times, and then each session's state.
     Sessions,
 }
 
-/// Before the state of a group: how many rows it has, and when it was last updated.
+/// The header size of a group aggregate's value: the row count and the time of the last update.
 const GROUP_HEAD: usize = 16;
 
 impl Inherited {
-    /// None: the state is what this operator writes.
+    /// Returns None if the state needs no migration.
     pub fn new(kind: &OperatorKind, heir: &Heir) -> Result<Option<Inherited>> {
         let Some(now) = kind.aggregates().filter(|_| heir.rewrites()) else { return Ok(None) };
         let (mut written, mut now, mut from) = (heir.written.clone(), now.to_vec(), heir.from.clone());
@@ -45,13 +45,13 @@ impl Inherited {
         Ok(Some(Inherited { layout, rewrite: Rewrite::new(&written, &now, &from, retracting)? }))
     }
 
-    /// Appends to `out` what the value of a key is now.
+    /// Appends the migrated value of a key to `out`.
     pub fn value(&mut self, key: &[u8], value: &[u8], out: &mut Vec<u8>) -> Result<()> {
         let (head, groups) = match self.layout {
             Layout::Head(bytes) => (bytes, 1),
             Layout::Sessions => session::head(key, value)?,
         };
-        let cut_short = || Error::corrupt("a value of an older text's state is cut short");
+        let cut_short = || Error::corrupt("a value of a previous revision's state is cut short");
         let (head, mut rest) = value.split_at_checked(head).ok_or_else(cut_short)?;
         out.extend_from_slice(head);
         (0..groups).try_for_each(|_| self.rewrite.group(&mut rest, out))

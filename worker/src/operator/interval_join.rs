@@ -1,7 +1,8 @@
-//! Joins within a time: each row waits for its counterparts until event time has passed the last one that it could meet.
+//! The interval join: each row is buffered until the watermark has passed the last time at which it could match.
 //!
-//! The time between a left and a right row lies between two bounds. Each row is kept with the event time until which it is
-//! needed. A row at time t meets the rows of the other side for which that lies between t and t plus the width of the interval.
+//! The time difference between a left and a right row must lie between two bounds. Each row is stored with the event
+//! time until which it is needed. A row at time t matches the rows of the other side whose retention time lies between
+//! t and t plus the interval's width.
 
 use super::batches::pick;
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
@@ -21,17 +22,17 @@ use ef_proto::plan::{self, JoinInterval, JoinKind};
 use ef_proto::schema::Schema;
 use std::collections::VecDeque;
 
-/// Bytes that a row takes beside its own.
+/// The estimated memory per row in addition to its data.
 const OVERHEAD: usize = 32;
 
 struct Held {
-    /// The last event time at which a row of the other side may come that it meets.
+    /// The latest event time of a row on the other side that can match this row.
     until_ms: i64,
     matched: bool,
     row: Box<[u8]>,
 }
 
-/// Left and right rows of a key, in the order of time; equal ones as they came.
+/// The buffered left and right rows of a key, in time order; rows with equal times are in arrival order.
 #[derive(Default)]
 struct Rows {
     sides: [VecDeque<Held>; 2],
@@ -46,7 +47,7 @@ impl Rows {
         rows.insert(at, held);
     }
 
-    /// Takes a row that nothing can meet any more.
+    /// Removes the side's oldest row if it can no longer match at this watermark.
     fn pop(&mut self, side: usize, watermark: i64) -> Option<Held> {
         let held = self.sides[side].pop_front_if(|held| held.until_ms <= watermark)?;
         self.heap -= held.row.len() + OVERHEAD;
@@ -96,7 +97,7 @@ impl Entry for Rows {
     }
 }
 
-/// A row of a batch, and one that is held: its key, and its place there.
+/// A candidate match: a row of the batch, and a buffered row given by its key and index.
 #[derive(Clone, Copy)]
 struct Pair {
     row: u32,
@@ -108,7 +109,7 @@ pub struct IntervalJoin {
     kind: JoinKind,
     keys: [Vec<usize>; 2],
     times: [usize; 2],
-    /// How much longer than its time a row of each side is needed.
+    /// How long past its own time a row of each side must be retained.
     keep_ms: [i64; 2],
     output: SchemaRef,
     rows: Keyed<Rows>,
@@ -116,7 +117,7 @@ pub struct IntervalJoin {
     schemas: [SchemaRef; 2],
     filter: Option<Program>,
     watermark: i64,
-    /// Late rows are those whose counterparts may have left before they came.
+    /// A row counts as late if its matches may have been evicted before it arrived.
     untimely: Untimely,
 }
 
@@ -130,8 +131,9 @@ impl IntervalJoin {
     ) -> Result<IntervalJoin> {
         let keys: [Vec<usize>; 2] =
             [plan.keys.iter().map(|pair| pair.0).collect(), plan.keys.iter().map(|pair| pair.1).collect()];
-        let converter =
-            |schema: &Schema| RowFormat::of(&schema.fields).invalid(|| "rows with these columns cannot be kept".into());
+        let converter = |schema: &Schema| {
+            RowFormat::of(&schema.fields).invalid(|| "rows with these columns cannot be stored".into())
+        };
         let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
         Ok(IntervalJoin {
             kind: plan.kind,
@@ -148,7 +150,7 @@ impl IntervalJoin {
         })
     }
 
-    /// Rows of this side leave when nothing has met them.
+    /// Whether unmatched rows of this side are emitted.
     const fn is_outer(&self, side: usize) -> bool {
         match self.kind {
             JoinKind::Left | JoinKind::Anti => side == 0,
@@ -158,7 +160,7 @@ impl IntervalJoin {
         }
     }
 
-    /// Left rows leave by themselves.
+    /// Whether this is a semi or anti join, which emits only left rows.
     const fn is_half(&self) -> bool {
         matches!(self.kind, JoinKind::Semi | JoinKind::Anti)
     }
@@ -167,7 +169,7 @@ impl IntervalJoin {
         self.converters[side].decode(rows, "rows of an interval join")
     }
 
-    /// The pairs that fulfil the condition leave. `met`: whether a row of the batch has met one.
+    /// Emits the pairs that satisfy the join condition, and marks in `met` the batch rows that matched.
     fn meet(
         &mut self,
         side: usize,
@@ -191,7 +193,7 @@ impl IntervalJoin {
             let found = found.as_boolean();
             fits.retain(|at| found.is_valid(*at as usize) && found.value(*at as usize));
         }
-        // A left row of a semi join leaves with the first one that it meets.
+        // A semi join emits a left row only on its first match.
         let mut leaving = Vec::with_capacity(fits.len());
         for at in fits {
             let Pair { row, key, at: place } = pairs[at as usize];
@@ -223,7 +225,7 @@ impl IntervalJoin {
         Ok(())
     }
 
-    /// Rows of one side that have met nothing, with NULLs for the other.
+    /// Emits unmatched rows of one side, padded with NULLs for the other.
     fn alone<'a>(
         &self,
         side: usize,
@@ -330,7 +332,7 @@ impl Operator for IntervalJoin {
         Ok(())
     }
 
-    /// A row leaves when its counterpart comes, or when none can come any more.
+    /// The output delay: a row is emitted when its match arrives, or when no match can arrive any more.
     fn delay_ms(&self) -> u64 {
         self.keep_ms.into_iter().max().and_then(|keep_ms| u64::try_from(keep_ms).ok()).unwrap_or(0)
     }

@@ -1,7 +1,8 @@
-//! Keyed state whose values are one entry a key.
+//! Keyed state with one entry per key.
 //!
-//! An entry may be due at an event time: the operator then looks at it though no row has come for its key. State: key group u16
-//! BE, the key's bytes → last change i64, when the entry is due i64 (the greatest one: never), then the entry itself.
+//! An entry may be due at an event time, like a timer: the operator then processes it even if no row has arrived for
+//! its key. Store key: key group (u16 BE), the key's bytes. Value: last change (i64), due time (i64; the maximum means
+//! never), then the entry.
 
 use super::state::{KeyedState, Keys, Lifetime, Values};
 use crate::error::{Error, Result};
@@ -11,23 +12,23 @@ use bytes::Buf;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub trait Entry: Default {
-    /// See [`Values::OWNER`].
+    /// The operator's name for error messages; see [`Values::OWNER`].
     const OWNER: &'static str;
 
     fn put(&self, out: &mut Vec<u8>);
     fn get(bytes: &mut &[u8]) -> Result<Self>;
-    /// Nothing in it is worth keeping.
+    /// Whether the entry holds no state and can be removed.
     fn is_empty(&self) -> bool;
     fn heap_bytes(&self) -> usize;
     fn due_ms(&self) -> Option<i64>;
 
-    /// Rows in it, for people.
+    /// The number of rows in the entry, for state statistics.
     fn rows(&self) -> usize {
         0
     }
 }
 
-/// Operators with an entry for each key call its methods, and those below.
+/// Keyed state with one entry of type `E` per key, and event-time timers.
 pub type Keyed<E> = KeyedState<Entries<E>>;
 
 #[derive(Default)]
@@ -42,7 +43,7 @@ pub struct Entries<E> {
     slots: Vec<Slot<E>>,
     /// Entries in memory by the event time at which they are due.
     due: BTreeMap<i64, BTreeSet<u32>>,
-    /// Keys of entries that only the store has, by due time. An operator may have read them again since.
+    /// The keys of spilled entries, by due time. An entry may have been reloaded since.
     cold_due: BTreeMap<i64, Vec<Box<[u8]>>>,
     heap: usize,
 }
@@ -76,7 +77,7 @@ impl<E: Entry> Values for Entries<E> {
         self.slots[slot as usize].due_ms.is_none()
     }
 
-    /// No entry is, but it has to be known when it is due.
+    /// No entry needs to be loaded on restore, but its due time is recorded.
     fn is_needed(&mut self, key: &[u8], value: &[u8]) -> Result<bool> {
         let due_ms = due_ms(value)?;
         if due_ms != NEVER {
@@ -117,7 +118,7 @@ impl<E: Entry> Values for Entries<E> {
 }
 
 impl<E: Entry> Entries<E> {
-    /// Heap and due time of an entry that has changed.
+    /// Updates the recorded heap size and due time of a changed entry.
     fn measure(&mut self, slot: u32) {
         let at = &mut self.slots[slot as usize];
         let (heap, due_ms) = (at.entry.heap_bytes(), at.entry.due_ms());
@@ -139,7 +140,7 @@ impl<E: Entry> Entries<E> {
         }
     }
 
-    /// Keys of stored entries that were due until then when they went to the store.
+    /// Removes and returns up to a batch of keys of spilled entries that, when spilled, were due by `until_ms`.
     fn take_cold_due(&mut self, until_ms: i64) -> Vec<Box<[u8]>> {
         let mut keys = Vec::new();
         while keys.len() < BATCH_ROWS
@@ -170,14 +171,14 @@ impl<E: Entry> KeyedState<Entries<E>> {
         made
     }
 
-    /// When the first entry is due.
+    /// The earliest due time of any entry.
     pub fn first_due_ms(&self) -> Option<i64> {
         self.values.due.keys().next().into_iter().chain(self.values.cold_due.keys().next()).copied().min()
     }
 
-    /// Some of the entries that are due at this event time; None when no more are, and then the state is settled. The operator
-    /// changes each so that it is due later, and settles, before it asks again: state that is larger than memory passes through
-    /// it in pieces.
+    /// Returns a chunk of the entries due by `until_ms`, or None when there are no more, after settling the state.
+    /// Before calling again, the operator must postpone each entry's due time and settle. This way state larger than
+    /// memory is processed in chunks.
     pub fn due(&mut self, until_ms: i64, store: &mut dyn Store) -> Result<Option<Vec<u32>>> {
         loop {
             let slots = self.values.due.range(..=until_ms).flat_map(|(_, slots)| slots);
@@ -196,17 +197,17 @@ impl<E: Entry> KeyedState<Entries<E>> {
     }
 }
 
-/// Bytes before an entry: last change, and when it is due.
+/// The header size of a stored value: last change and due time.
 const HEAD: usize = 16;
 
 const NEVER: i64 = i64::MAX;
 
-/// When the entry of a value is due.
+/// Reads the due time from a stored value.
 fn due_ms(value: &[u8]) -> Result<i64> {
     take_i64(&mut value.get(8..).ok_or_else(damaged)?)
 }
 
-/// Bytes behind their length.
+/// Appends length-prefixed bytes.
 pub fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
     out.extend_from_slice(bytes);

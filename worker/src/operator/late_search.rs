@@ -1,6 +1,6 @@
-//! Binary search that begins at the end: rows come nearly in the order of time, and a key may have thousands that wait.
+//! Exponential search from the end: rows arrive nearly in time order, and a key may have thousands of buffered rows.
 
-/// The first of `len` places that is not before: all before it are, and none behind it is.
+/// Returns the first index below `len` for which `is_before` is false, like `slice::partition_point`.
 #[inline]
 pub fn first_not(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
     let (mut low, mut high, mut step) = (0, len, 1);
@@ -28,7 +28,7 @@ mod tests {
     use super::first_not;
 
     #[test]
-    fn each_place_is_found_in_each_length() {
+    fn finds_every_index_for_every_length() {
         for len in 0..70 {
             for place in 0..=len {
                 assert_eq!(first_not(len, |at| at < place), place, "of {len}");

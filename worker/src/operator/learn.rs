@@ -1,8 +1,8 @@
-//! `ML_LEARN`: for each row the model of its key predicts, and then learns. A row with a NULL input has NULL outputs; a row
-//! without a label is only predicted.
+//! `ML_LEARN`: for each row, its key's model first predicts and then learns. A row with a NULL input has NULL outputs;
+//! a row without a label is only predicted.
 //!
-//! State: see [`Keyed`]; an entry is a [`Learned`] in protobuf. The blob is that of the [`Publisher`]. Versions are made before a
-//! barrier, so that each is the model of a checkpoint.
+//! State: see [`Keyed`]; an entry is a protobuf-encoded [`Learned`]. The blob belongs to the [`Publisher`]. Versions
+//! are created just before a barrier, so that each matches a checkpoint.
 
 mod publisher;
 mod rows;
@@ -36,10 +36,10 @@ struct Learned {
     /// The parameters of an online algorithm.
     #[prost(double, repeated, tag = "1")]
     parameters: Vec<f64>,
-    /// The state that decides when a published model makes its next version.
+    /// The state that decides when the model publishes its next version.
     #[prost(message, optional, boxed, tag = "2")]
     watch: Option<Box<Watch>>,
-    /// The rows that boosted trees are fitted to, and the ONNX file of the trees that predict.
+    /// For boosted trees: the training window, and the ONNX file of the current trees.
     #[prost(message, optional, boxed, tag = "3")]
     window: Option<Box<Window>>,
     #[prost(bytes = "vec", tag = "4")]
@@ -138,7 +138,8 @@ impl Learn {
         })
     }
 
-    /// Makes a version if one is due. `is_last`: the input has ended, so all that was learned is due.
+    /// Creates a model version if one is due. `is_last`: the input has ended, so anything learned since the last
+    /// version makes one due.
     fn make_version(&mut self, is_last: bool, scope: &mut Scope<'_>) -> Result<()> {
         let Learn { plan, online, trees, models, publisher: Some(publisher), .. } = self else { return Ok(()) };
         let Some(publish) = plan.publish.as_ref().filter(|_| is_last || publisher.has_room()) else { return Ok(()) };

@@ -1,8 +1,8 @@
-//! Joins a stream with an external table: each row with the table's rows for its key at that time.
+//! The lookup join: joins each stream row with the external table's current rows for its key.
 //!
-//! Rows keep their order. Several batches may wait for answers at a time, but all of them are answered and sent before
-//! a watermark, a barrier, an idle mark or the end. So there is no state for a snapshot: only a cache, which is empty
-//! at the start.
+//! Rows keep their order. Several batches may wait for responses at a time, but all are completed and emitted before a
+//! watermark, a barrier, an idle mark or the end of input. So there is no state to snapshot, only a cache that starts
+//! empty.
 
 mod cache;
 mod pairs;
@@ -29,13 +29,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Limit for the rows that wait for answers. Each batch has about a mebibyte at most.
+/// The size limit for rows that wait for lookup responses. A batch is at most about 1 MiB.
 const PENDING_BYTES: usize = 16 << 20;
 
-/// Largest number of requested keys: those of one full batch, while the next one is prepared.
+/// The maximum number of keys in flight: one full batch, while the next is prepared.
 const ASKED_MAX: usize = BATCH_ROWS;
 
-/// A single batch waits this long for its answer, so that a fast answer need not wait for the next clock tick.
+/// If only one batch is pending, wait this long for its response, so that a fast response is not delayed until the next
+/// clock tick.
 const NEAR: Duration = Duration::from_millis(2);
 
 /// How often a waiting task checks whether it is cancelled.
@@ -46,11 +47,11 @@ pub struct LookupJoin {
     lookup: Box<dyn Lookup>,
     keys: Vec<Key>,
     key_schema: SchemaRef,
-    /// Converters for keys and answers to bytes.
+    /// Encodes lookup keys as bytes.
     key_rows: RowConverter,
     pairs: Pairs,
     cache: Option<Cache>,
-    /// With a cache: the requested keys, and the other rows that wait for them (id of the batch, index of the key).
+    /// Used with a cache: each key in flight, with the other batches that wait for it (batch id, key index).
     asking: HashMap<Box<[u8]>, Vec<(u64, u32)>, RandomState>,
     pending: VecDeque<Pending>,
     pending_bytes: usize,
@@ -65,7 +66,7 @@ enum Key {
     Constant(Box<Program>),
 }
 
-/// A batch that waits for answers.
+/// A batch that waits for lookup responses.
 struct Pending {
     id: u64,
     batch: RecordBatch,
@@ -74,11 +75,11 @@ struct Pending {
     keys: Vec<ArrayRef>,
     /// For each row the index of its distinct key; `NO_KEY` if it has a NULL.
     key_of: Vec<u32>,
-    /// The answer for each distinct key. None: it was requested.
+    /// The response for each distinct key; None while it is in flight.
     answers: Vec<Option<Rows>>,
     /// The requested keys in the order of the request, with their bytes for the cache.
     asked: Vec<(u32, Box<[u8]>)>,
-    /// Number of keys without an answer, including those that an earlier batch has requested.
+    /// The number of keys without a response, including those requested by an earlier batch.
     missing: usize,
 }
 
@@ -92,7 +93,7 @@ impl Pending {
 const NO_KEY: u32 = u32::MAX;
 
 impl LookupJoin {
-    /// `output`: the input's columns, then the table's.
+    /// Creates the operator. `output` has the input's columns followed by the table's.
     pub fn new(
         spec: &plan::LookupJoin,
         input: &Schema,
@@ -193,7 +194,7 @@ impl LookupJoin {
         Ok(())
     }
 
-    /// Waits for at most one answer. True: there was one.
+    /// Waits for at most one response, and returns whether one arrived.
     fn poll(&mut self, wait: Duration, now_ms: i64) -> Result<bool> {
         let Some(Answer { id, rows, counts }) = self.lookup.poll(wait)? else { return Ok(false) };
         let wrong = |what: String| Error::new(Code::Internal, format!("lookup of table `{}`: {what}", self.table));
@@ -221,7 +222,7 @@ impl LookupJoin {
             }
             let others = self.asking.remove(&key).unwrap_or_default();
             for (id, place) in std::iter::once((id, place)).chain(others) {
-                // Batches that wait for an answer are not removed.
+                // The batch is always found: it is not removed while it waits for a response.
                 if let Some(pending) = at(id).and_then(|at| self.pending.get_mut(at)) {
                     pending.put(place, rows.clone());
                 }
@@ -234,7 +235,7 @@ impl LookupJoin {
         self.pending.iter().any(|pending| pending.missing > 0)
     }
 
-    /// Sends the answered batches, up to the first one without all answers.
+    /// Emits the completed batches in order, stopping at the first that still waits for a response.
     fn release(&mut self, scope: &mut Scope<'_>) -> Result<()> {
         while self.pending.front().is_some_and(|pending| pending.missing == 0) {
             let Some(Pending { batch, bytes, keys, key_of, answers, .. }) = self.pending.pop_front() else { break };
@@ -245,12 +246,12 @@ impl LookupJoin {
         Ok(())
     }
 
-    /// Waits until at most `most` batches have no answer, and the limits for bytes and keys are met.
+    /// Waits until at most `most` batches are pending and the limits on bytes and keys are met.
     fn settle(&mut self, most: usize, scope: &mut Scope<'_>) -> Result<()> {
         self.release(scope)?;
         while self.pending.len() > most || self.pending_bytes > PENDING_BYTES || self.asked_keys > ASKED_MAX {
             if self.cancelled.load(Ordering::Relaxed) {
-                return Err(Error::new(Code::Unavailable, "the task is told to leave"));
+                return Err(Error::new(Code::Unavailable, "the task was cancelled"));
             }
             if self.poll(LOOK, scope.now_ms)? {
                 self.release(scope)?;

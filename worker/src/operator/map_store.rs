@@ -1,10 +1,10 @@
-//! A store for the operators' tests: both kinds, over a sorted map.
+//! A state store for operator tests, backed by a sorted map.
 
 use crate::error::Result;
 use crate::state::{Kind, Staged, Store, Visit};
 use std::collections::BTreeMap;
 
-/// A store as the trait describes it, both kinds.
+/// A test store that behaves like either the memory or the disk backend.
 pub struct Map {
     kind: Kind,
     entries: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -19,7 +19,7 @@ impl Map {
         }
     }
 
-    /// What a checkpoint would hold.
+    /// Returns the entries that a checkpoint would contain.
     pub fn checkpoint(&mut self) -> BTreeMap<Vec<u8>, Vec<u8>> {
         match self.kind {
             Kind::Memory => std::mem::take(&mut self.entries),

@@ -1,8 +1,7 @@
-//! Operators: synchronous, single-threaded, without channels or I/O. Each has its own file; `build` creates one from
-//! its plan.
+//! Operators: synchronous, single-threaded, without channels or I/O. Each has its own file; `build` creates one from its plan.
 //!
-//! The task calls an operator with batches, watermarks and the clock, and the operator answers through [`Emit`]. The
-//! task forwards watermarks itself, after the operator has sent the rows that they release.
+//! The task calls an operator with batches, watermarks and the clock, and the operator emits rows through [`Emit`]. The
+//! task forwards watermarks itself, after the operator has emitted the rows that they trigger.
 
 use crate::error::{Code, Error, Result};
 use ef_proto::features::Feature;
@@ -79,8 +78,8 @@ use window_assign::WindowAssign;
 use window_join::WindowJoin;
 use window_top_n::WindowTopN;
 
-/// Creates the subtask of an operator. `inputs`: the schemas by number of the input. `output`: the schema of its main
-/// output.
+/// Creates one subtask of an operator. `inputs` are the schemas of its inputs in order; `output` is the schema of its
+/// main output.
 pub fn build(
     kind: &OperatorKind,
     inputs: &[Schema],

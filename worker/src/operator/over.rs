@@ -1,7 +1,7 @@
-//! OVER windows: each row with what the rows before it come to, by key and in the order of time. A row waits until event time
-//! has passed it, or has settled there, and leaves once.
+//! OVER windows: emits each row with aggregates over the preceding rows of its key, in time order. A row is buffered
+//! until event time has passed it or has settled at its time, and is emitted once.
 //!
-//! See [`stored`] for what the operator keeps of a key, and [`forget`] for when a key goes.
+//! See [`stored`] for a key's state, and [`forget`] for when a key is removed.
 
 mod by_value;
 mod fire;
@@ -33,30 +33,31 @@ use stored::{Groups, Held};
 /// Version of the blob.
 const VERSION: u8 = 1;
 
-/// How often the store is looked through for keys that are over, if the job has no time to live.
+/// How often the store is scanned for expired keys if the job has no state TTL.
 const SWEEP_MS: u64 = 240_000;
 
 pub struct Over {
     plan: plan::Over,
     output: SchemaRef,
     state: KeyedState<Groups>,
-    /// By which rows of equal time leave. None: as they came.
+    /// Encodes the sort key that orders rows with equal times. None: arrival order.
     ties: Option<RowFormat>,
-    /// No row at or before this time follows, but late ones.
+    /// The current watermark: rows at or before it are late.
     watermark: i64,
-    /// The time of the newest row that has left, for [`plan::Over::sorts`].
+    /// The time of the newest emitted row, for [`plan::Over::sorts`].
     sorted_ms: i64,
-    /// How many rows before the next one a LAG needs.
+    /// The largest LAG offset: how many preceding rows must be retained.
     lag: usize,
-    /// All calls look back so many rows or so far in time. Then a row is late when newer ones of its key have left, and else when
-    /// event time has passed it: as in Flink, but that rows of equal time are never late.
+    /// Whether all frames are bounded, by rows or by time. If so, a row is late once newer rows of its key have been
+    /// emitted; otherwise once the watermark has passed it. This matches Flink, except that rows with equal times are
+    /// never late.
     looks_back: bool,
     untimely: Untimely,
 }
 
 impl Over {
     pub fn new(plan: &plan::Over, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<Over> {
-        let converter = RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot wait".into())?;
+        let converter = RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot be buffered".into())?;
         let groups = Groups::new(plan, converter)?;
         let lag = |call: &plan::OverCall| match call {
             plan::OverCall::Lag(lag) => lag.offset as usize,
@@ -80,7 +81,7 @@ impl Over {
         })
     }
 
-    /// Whether a row of this time comes too late, whatever its key.
+    /// Whether a row with this time is late regardless of its key.
     fn has_passed(&self, time_ms: i64) -> bool {
         match self.plan.time {
             Time::Processing => false,
@@ -148,7 +149,7 @@ impl Operator for Over {
         self.reach(watermark);
         self.tick(scope.now_ms);
         self.fire(self.watermark, scope)?;
-        // At the end of time all state goes.
+        // At the end of time all state is dropped anyway.
         if self.watermark != END_OF_TIME {
             self.forget();
         }
@@ -178,7 +179,7 @@ impl Operator for Over {
 
     fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
         self.state.write(store)?;
-        // The least time that is not late.
+        // The earliest time that is not late.
         let least = if self.plan.sorts { self.sorted_ms } else { self.watermark.saturating_add(1) };
         Ok([&[VERSION][..], &least.to_le_bytes()].concat())
     }
@@ -198,7 +199,7 @@ impl Operator for Over {
         self.state.restore(store, blobs.is_empty())
     }
 
-    /// Keys stay whose rows wait: these must leave in time.
+    /// Spills all keys except those with buffered rows, which must be emitted on time.
     fn spill(&mut self, store: &mut dyn Store) -> Result<()> {
         let waiting: BTreeSet<u32> = self.state.values.due.values().flatten().copied().collect();
         self.state.spill_but(waiting, store)

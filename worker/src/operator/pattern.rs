@@ -1,7 +1,8 @@
-//! `MATCH_RECOGNIZE`: the rows of each key in the order in which they come, against a pattern.
+//! `MATCH_RECOGNIZE`: matches each key's rows, in arrival order, against a pattern. A partial match is called a run.
 //!
-//! Which rows fit is for [`rules`] to say. [`runs`] is what a key has: its runs go [`together`] where conditions look at one row
-//! alone, else each [`apart`]. Conditions and measures are evaluated in [`items`].
+//! [`rules`] holds the pattern's transitions, and [`runs`] a key's state. If all conditions read only the current row,
+//! runs are advanced in groups ([`together`]), otherwise individually ([`apart`]). [`items`] evaluates conditions and
+//! measures.
 
 mod apart;
 mod items;
@@ -33,7 +34,7 @@ use rows::{Path, Row};
 use rules::Rules;
 use runs::Runs;
 
-/// Version of the blob. The first one had other bytes for each key, which are still read.
+/// Version of the blob. Version 1 had a different per-key format, which can still be read.
 const VERSION: u8 = 2;
 
 pub struct Match {
@@ -42,14 +43,14 @@ pub struct Match {
     rules: Rules,
     rows: Keyed<Runs>,
     items: Items,
-    /// Of rows that come with equal times: by what they are sorted.
+    /// Encodes the sort key that orders rows with equal times.
     ties: Option<RowFormat>,
     matches: Vec<Found>,
-    /// How many those are.
+    /// The total number of matches in `matches`.
     waiting: usize,
 }
 
-/// Matches of a key that wait to be emitted: how many, and a column for each measure.
+/// A key's completed matches that wait to be emitted: their count and one column per measure.
 struct Found {
     id: u32,
     count: usize,
@@ -62,7 +63,7 @@ impl Match {
         Ok(Match {
             output: output.to_arrow(),
             rules: Rules::new(plan),
-            // As in Flink what has begun lasts as long as WITHIN says, whatever the time of other states is.
+            // No state TTL: as in Flink, a partial match lives as long as WITHIN allows.
             rows: Keyed::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
             items: Items::new(plan, input)?,
             ties: converter.invalid(|| "rows cannot be sorted by these columns".into())?,
@@ -72,7 +73,7 @@ impl Match {
         })
     }
 
-    /// Changes the runs of a key, and reads the measures of the matches that come of it.
+    /// Updates a key's runs and evaluates the measures of the resulting matches.
     fn change(
         &mut self,
         id: u32,
@@ -111,7 +112,7 @@ impl Match {
         scope.emit(&self.output, columns, "output of MATCH_RECOGNIZE")
     }
 
-    /// The rows of a batch as they are to be taken.
+    /// Returns the indexes of a batch's rows in processing order.
     fn in_order(&self, batch: &RecordBatch, times: &[Option<i64>]) -> Result<Vec<usize>> {
         let mut order: Vec<usize> = (0..batch.num_rows()).filter(|row| times[*row].is_some()).collect();
         if let Some(converter) = &self.ties {
@@ -122,7 +123,7 @@ impl Match {
         Ok(order)
     }
 
-    /// Time goes on without rows: the next one comes at `next_ms` at the earliest.
+    /// Advances time without a row: no row will arrive before `next_ms`.
     fn expire(&mut self, next_ms: i64, scope: &mut Scope<'_>) -> Result<()> {
         while let Some(due) = self.rows.due(next_ms, scope.store)? {
             for id in due {
@@ -151,7 +152,7 @@ impl Operator for Match {
         for row in self.in_order(&batch, &times)? {
             let Some(time_ms) = times[row] else { continue };
             let fits = simple.bits(row);
-            // Mostly a key has no run, and the row begins none.
+            // Fast path: the key has no run and the row cannot start one.
             if !self.rules.begins(fits) && self.rows.entry(ids[row]).rows.is_empty() {
                 continue;
             }

@@ -1,4 +1,4 @@
-//! `ML_PREDICT`: the input's columns, then the model's outputs.
+//! `ML_PREDICT`: appends a model's outputs to each input row.
 
 use super::{Operator, Scope};
 use crate::error::{Error, Result};

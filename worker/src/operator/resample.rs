@@ -1,8 +1,8 @@
-//! `RESAMPLE`: a row for each key at each point of time, made of the key's rows before and after the point.
+//! `RESAMPLE`: emits one row per key at each sample point, derived from the key's rows before and after that point.
 //!
-//! Of the rows between two points only the last is kept, and the first for straight lines. So memory grows with the keys and
-//! with the points that wait for the watermark, not with the rows. A row that comes after its point counts as late, and still
-//! serves the later points.
+//! Only the last row between two points is retained, plus the first for linear interpolation. So memory grows with the
+//! keys and the points that wait for the watermark, not with the rows. A row that arrives after its point counts as
+//! late, but is still used for later points.
 
 use super::borders::{Borders, Reached, timestamps};
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
@@ -26,22 +26,22 @@ use std::sync::Arc;
 
 struct Held {
     time_ms: i64,
-    /// The first point from this time on.
+    /// The first sample point at or after the row's time.
     point_ms: i64,
     row: Box<[u8]>,
 }
 
-/// The rows of one key in the order of time. It is forgotten without them.
+/// One key's retained rows in time order. A key without rows is removed.
 #[derive(Default)]
 struct Track {
     rows: VecDeque<Held>,
-    /// The next point for which the key gets a row.
+    /// The next sample point to emit for the key.
     next_ms: i64,
     row_bytes: usize,
 }
 
 impl Track {
-    /// `next_ms`: the first point that the row can serve. `keeps_first`: the first row after a point is needed.
+    /// Adds a row. `next_ms` is the first point that it can be used for; `keeps_first` also retains the first row after a point.
     fn add(&mut self, held: Held, next_ms: i64, keeps_first: bool) {
         self.next_ms = if self.rows.is_empty() { next_ms } else { self.next_ms.min(next_ms) };
         let (point_ms, at) = (held.point_ms, self.rows.partition_point(|row| row.time_ms <= held.time_ms));
@@ -52,7 +52,7 @@ impl Track {
         self.rows.insert(at, held);
         let first = self.rows.partition_point(|row| row.point_ms < point_ms);
         let is_followed = |at: usize| self.rows.get(at + 1).is_some_and(|next| next.point_ms == point_ms);
-        // Of rows with one time the last to arrive counts.
+        // Among rows with equal times, the last to arrive wins.
         let is_replaced = is_followed(first) && self.rows[first].time_ms == self.rows[first + 1].time_ms;
         let spare = first + usize::from(keeps_first && !is_replaced);
         if is_followed(spare) {
@@ -64,14 +64,14 @@ impl Track {
         self.row_bytes -= self.rows.remove(at).map_or(0, |held| held.row.len());
     }
 
-    /// Drops the rows that no point from this one on needs.
+    /// Drops the rows that are not needed for `point_ms` or later points.
     fn tidy(&mut self, point_ms: i64) {
         while self.rows.get(1).is_some_and(|second| second.time_ms <= point_ms) {
             self.remove(0);
         }
     }
 
-    /// The newest row until the next point, and the row after it; the same row again if there is none.
+    /// Returns the newest row at or before the next point, and the row after it (or the same row if there is none).
     fn around(&self) -> (&Held, &Held) {
         let after = self.rows.partition_point(|row| row.time_ms <= self.next_ms);
         let before = &self.rows[after.saturating_sub(1)];
@@ -142,7 +142,7 @@ impl Resample {
         })
     }
 
-    /// Sends the rows of all points up to this time.
+    /// Emits the rows of all sample points up to this time.
     fn send_until(&mut self, until_ms: i64, scope: &mut Scope<'_>) -> Result<()> {
         self.reached.sent_ms = self.reached.sent_ms.max(until_ms);
         while let Some(due) = self.tracks.due(until_ms, scope.store)? {
@@ -167,7 +167,7 @@ impl Resample {
         Ok(())
     }
 
-    /// Sends the row of each track's next point.
+    /// Emits the row for each track's next sample point.
     fn send(&self, tracks: &[&Track], scope: &mut Scope<'_>) -> Result<()> {
         let plan::Resample { keys, time, linear, max_age_ms, .. } = &self.plan;
         let mut columns = self.format.decode(tracks.iter().map(|track| &*track.around().0.row), "rows")?;
@@ -185,7 +185,7 @@ impl Resample {
         scope.emit(&self.output, columns, "resampled rows")
     }
 
-    /// Moves the values of the linear columns towards those of the next rows.
+    /// Interpolates the linear columns between the rows before and after the point.
     fn draw_lines(&self, tracks: &[&Track], columns: &mut [ArrayRef]) -> Result<()> {
         let next = self.format.decode(tracks.iter().map(|track| &*track.around().1.row), "rows")?;
         let share = |track: &Track| {

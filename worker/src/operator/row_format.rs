@@ -1,4 +1,4 @@
-//! Rows as bytes, in Arrow's row format: how operators keep single rows, and how they compare them by an order.
+//! Arrow's row format, in which operators store single rows and compare them by a sort order.
 
 use crate::error::{Context, Result};
 use arrow_array::ArrayRef;
@@ -7,17 +7,17 @@ use arrow_schema::{ArrowError, SortOptions};
 use ef_proto::plan::Order;
 use ef_proto::schema::{Field, Schema};
 
-/// The format of rows whose columns have certain types.
+/// Encodes and decodes rows of given column types in Arrow's row format.
 pub struct RowFormat(RowConverter);
 
 impl RowFormat {
-    /// For rows with these columns.
+    /// Creates the format for rows with these columns.
     pub fn of<'a>(fields: impl IntoIterator<Item = &'a Field>) -> std::result::Result<RowFormat, ArrowError> {
         let fields = fields.into_iter().map(|field| SortField::new(field.ty.to_arrow()));
         RowConverter::new(fields.collect()).map(RowFormat)
     }
 
-    /// For the columns of an order: their bytes compare as the rows do.
+    /// Creates the format for a sort key: the encoded bytes compare in the given order.
     pub fn ordered(order: &[Order], input: &Schema) -> std::result::Result<RowFormat, ArrowError> {
         let field = |by: &Order| {
             let options = SortOptions { descending: by.descending, nulls_first: by.nulls_first };
@@ -26,12 +26,12 @@ impl RowFormat {
         RowConverter::new(order.iter().map(field).collect()).map(RowFormat)
     }
 
-    /// `what` begins the message of an error.
+    /// Encodes columns as rows. `what` is the prefix of the error message.
     pub fn encode(&self, columns: &[ArrayRef], what: &str) -> Result<Rows> {
         self.0.convert_columns(columns).internal(|| what.into())
     }
 
-    /// Rows of the state as columns. `what` names them in the message of an error.
+    /// Decodes stored rows into columns. `what` names them in the error message.
     pub fn decode<'a>(&self, rows: impl Iterator<Item = &'a [u8]>, what: &str) -> Result<Vec<ArrayRef>> {
         let parser = self.0.parser();
         self.0.convert_rows(rows.map(|row| parser.parse(row))).corrupt(|| format!("{what} in the state"))

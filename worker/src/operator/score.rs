@@ -1,8 +1,8 @@
-//! `ML_PREDICT` with a model of the registry: the input's columns, then the outputs of the version that the row's key belongs to.
+//! `ML_PREDICT` with a registry model: appends to each row the outputs of the model version that its key is routed to.
 //!
-//! A version never fails the task, because a job would then restart with the same version and the same row. A row that it cannot
-//! score has NULL outputs, and counts for the guard `errors`. All of that depends on the row and the generation alone, so a
-//! replay gives the same rows.
+//! A model version never fails the task, because the job would restart with the same version and the same row. A row
+//! that cannot be scored gets NULL outputs and counts for the `errors` guard. This depends only on the row and the
+//! generation, so a replay yields the same rows.
 
 use super::batches::pick;
 use super::tallies::Tallies;
@@ -24,7 +24,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The log has the first error of this many versions.
+/// The first error of each version is logged, for at most this many versions.
 const LOGGED_MAX: usize = 64;
 
 pub struct Score {
@@ -32,10 +32,10 @@ pub struct Score {
     versions: Versions,
     tallies: Tallies,
     schema: SchemaRef,
-    /// Rows with NULL outputs in spite of their inputs.
+    /// The number of rows that got NULL outputs because they could not be scored.
     unscored: u64,
     logged: BTreeSet<u32>,
-    /// A bug for the tests to find.
+    /// Injects a bug for the tests to find: switching versions without a barrier.
     switches_at_once: bool,
 }
 
@@ -49,7 +49,7 @@ impl Score {
         self.plan.model.outputs.fields.iter().map(|field| new_null_array(&field.ty.to_arrow(), rows)).collect()
     }
 
-    /// The outputs, and the number of rows that failed. A batch that fails is halved until the failing rows are found.
+    /// Returns the outputs and the number of failed rows. A failing batch is bisected to find the failing rows.
     fn predict(&mut self, version: u32, runner: &Runner, args: &[ArrayRef]) -> Result<(Vec<ArrayRef>, usize)> {
         let rows = args[0].len();
         let error = match runner.predict(args, rows) {
@@ -70,7 +70,7 @@ impl Score {
         Ok((both.collect::<std::result::Result<_, _>>().internal(|| "a model's outputs".into())?, failed + more))
     }
 
-    /// Scores with one version, and counts for the guards.
+    /// Scores rows with one model version and updates the guard counts.
     fn score(&mut self, version: u32, runner: &Runner, args: &[ArrayRef]) -> Result<(Vec<ArrayRef>, usize)> {
         #[expect(
             clippy::disallowed_methods,
@@ -98,7 +98,7 @@ impl Score {
         Ok((outputs, failed))
     }
 
-    /// The outputs of all rows, and for each row whether the candidate has scored it. Empty: it has scored none.
+    /// Returns the outputs of all rows, and for each row whether the candidate scored it (empty if it scored none).
     fn outputs(&mut self, batch: &RecordBatch) -> Result<(Vec<ArrayRef>, Vec<bool>)> {
         let columns = |at: &[usize]| at.iter().map(|column| batch.column(*column).clone()).collect::<Vec<_>>();
         let (loaded, args, rows) = (self.versions.loaded().clone(), columns(&self.plan.args), batch.num_rows());

@@ -1,12 +1,12 @@
-//! Session windows: per key, rows whose gaps are at most the session gap share a window [first row, last row + gap).
-//! Rows out of order extend, bridge and merge sessions; a session fires when the watermark passes its last
-//! millisecond. A row is late iff the session that it would be in (open ones included) has ended by the watermark.
+//! Session windows: rows of a key that are at most the session gap apart share a window `[first row, last row + gap)`.
+//! Out-of-order rows extend and merge sessions; a session fires when the watermark passes its last millisecond. A row
+//! is late exactly if the session that it would belong to (including open ones) has ended by the watermark.
 //!
-//! A session has one timer, set to the end it had then; when the timer is due and the session has grown, it is set
-//! again. So a row costs no timer work.
+//! A session has one timer, set to its end at that time. If the session has grown when the timer fires, the timer is
+//! set again, so rows cause no timer updates.
 //!
-//! The sessions of a key that only the store has come back when it has a row, or when the time for which the store has a timer
-//! of it is near. [`cold`] has the layout of the state.
+//! A spilled key's sessions are reloaded when it gets a row, or when one of its stored timers is nearly due. [`cold`]
+//! describes the state layout.
 
 use super::state::{AnyState, KeyedState, Pieces};
 use super::window_aggregate::per_milli;
@@ -33,14 +33,14 @@ pub use open::head;
 
 pub struct SessionAggregate {
     plan: plan::WindowAggregate,
-    /// What window_start and window_end are shown in; sessions themselves last as long as they do.
+    /// Converts `window_start` and `window_end` to local time. Session lengths do not depend on the time zone.
     wall: Wall,
     schema: SchemaRef,
     key_groups: Range<u16>,
     state: KeyedState<Sessions>,
     watermark: i64,
     pause: Pause,
-    /// The processing clock, as far as sessions follow it.
+    /// The latest processing time that the operator has seen.
     now: i64,
     untimely: Untimely,
     groups: Vec<u32>,
@@ -87,7 +87,7 @@ impl SessionAggregate {
     }
 
     fn fire_ended(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<()> {
-        // Timers are rounded up: the buckets that may hold an end of time + 1 reach one grain further.
+        // Timers are rounded up, so a session that ends at `time + 1` may be in a bucket up to one `grain` later.
         let reach = time.saturating_add(1).saturating_add(self.state.values.grain - 1);
         loop {
             let keys = self.state.values.cold.take_due(reach, BATCH_ROWS, scope.store)?;
@@ -105,7 +105,7 @@ impl SessionAggregate {
         }
     }
 
-    /// Fires what is due by `time` of the sessions in memory.
+    /// Fires the in-memory sessions that are due by `time`.
     fn fire_loaded(&mut self, time: i64, reach: i64, scope: &mut Scope<'_>) -> Result<()> {
         let due = self.state.values.take_due(time, reach);
         for chunk in due.chunks(BATCH_ROWS) {
@@ -141,7 +141,7 @@ impl SessionAggregate {
         Arc::new(if self.plan.ltz { array.with_timezone("UTC") } else { array })
     }
 
-    /// Over a store on disk all sessions of an earlier run are there only.
+    /// Creates stored timers for all restored sessions, which with a disk store are not in memory.
     fn set_cold_timers(&mut self, store: &mut dyn Store) -> Result<()> {
         Cold::forget_timers(self.key_groups.clone(), store)?;
         for group in self.key_groups.clone() {
@@ -210,7 +210,7 @@ impl Operator for SessionAggregate {
             }
         }
         self.state.values.flush(&mut pending)?;
-        // Keys that came with late rows only have no session.
+        // Remove the keys that got only late rows and so have no session.
         self.state.settle();
         if !late.is_empty() && self.plan.late_output {
             let late = arrow_select::take::take_record_batch(&batch, &UInt32Array::from(late))
@@ -243,7 +243,7 @@ impl Operator for SessionAggregate {
 
     fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
         if !self.processing() {
-            // A session whose gap has passed by the clock is over; a row that comes for it later begins another.
+            // While the input is idle, a session ends once its gap has passed in processing time; a later row starts a new one.
             let reached = self.pause.reached(self.watermark, scope.now_ms);
             return reached.map_or(Ok(()), |time| self.fire_ended(time, scope));
         }

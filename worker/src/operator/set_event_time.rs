@@ -1,10 +1,10 @@
-//! `SET_EVENT_TIME`: rows pass, and the task holds the watermark back.
+//! `SET_EVENT_TIME`: passes rows through unchanged, and makes the task delay the watermark.
 
 use super::{Operator, Scope};
 use crate::error::Result;
 use arrow_array::RecordBatch;
 
-/// The delay in milliseconds.
+/// The `SET_EVENT_TIME` operator, with its watermark delay in milliseconds.
 pub struct SetEventTime(pub u64);
 
 impl Operator for SetEventTime {

@@ -1,8 +1,8 @@
-//! A join with a small table that each subtask has whole, such as rules that change while the job runs: each row of the left
-//! input leaves at once, with the rows of the table that fit it now.
+//! A broadcast join with a small table that every subtask holds completely, such as rules that change while the job
+//! runs. Each left row is joined at once with the table's current matching rows.
 //!
-//! Changes of the table wait for the next barrier, so that they count from the same place in the stream in all subtasks. Before
-//! the first barrier, and in a job without checkpoints, they count at once.
+//! Table changes are applied at the next barrier, so that they take effect at the same point of the stream in all
+//! subtasks. Before the first barrier, and in a job without checkpoints, they are applied at once.
 
 use super::batches::pick;
 use super::keyed::{put_bytes, take_bytes, take_u32};
@@ -23,26 +23,26 @@ use std::collections::{BTreeMap, HashMap};
 /// Version of the blob.
 const VERSION: u8 = 1;
 
-/// Memory of the table in each subtask. The table travels whole in the report of each checkpoint, and in its manifest.
+/// The table's size limit in each subtask. The whole table is sent with each checkpoint's ack and stored in its manifest.
 const BYTES_MAX: usize = 8 << 20;
 
-/// Pairs that are looked at together.
+/// The number of candidate pairs that are filtered at a time.
 const PAIRS: usize = 8192;
 
-/// Changes wait for a barrier at most so long: the checkpoints of a job may be far apart.
+/// The longest time that changes wait for a barrier, because a job's checkpoints may be far apart.
 const WAIT_MS: i64 = 60_000;
 
-/// The table, ready to be joined.
+/// The broadcast table, decoded and indexed for joining.
 struct Table {
     columns: Vec<ArrayRef>,
-    /// Where the rows with each value of the equal pairs are.
+    /// The row indexes for each value of the equi-join key.
     places: HashMap<Box<[u8]>, Vec<u32>>,
 }
 
 pub struct SharedJoin {
     plan: plan::TemporalJoin,
     output: SchemaRef,
-    /// Columns of the table, without `_op`.
+    /// The table's schema, without `_op`.
     right: Schema,
     filter: Option<Program>,
     /// Rows by primary key, both in Arrow's row format.
@@ -50,18 +50,18 @@ pub struct SharedJoin {
     bytes: usize,
     keys: RowFormat,
     values: RowFormat,
-    /// By the columns of the join's equal pairs; the left ones have the same types.
+    /// Encodes the equi-join key, whose left and right columns have the same types.
     equal: RowFormat,
     primary: Vec<usize>,
-    /// Rows without a primary key have their number as key, so that all stay. None of them is taken back.
+    /// If the table has no primary key, rows are keyed by this counter so that all are kept. They are never retracted.
     next_number: u64,
-    /// What is to change from the next barrier on, and since when it waits.
+    /// The changes to apply at the next barrier, and since when they have been waiting.
     pending: Vec<(Box<[u8]>, Option<Box<[u8]>>)>,
     waits_since_ms: Option<i64>,
     has_seen_barrier: bool,
-    /// None: it has changed.
+    /// The decoded table; None if it must be rebuilt after a change.
     table: Option<Table>,
-    /// This subtask writes the table into the checkpoint.
+    /// Whether this subtask writes the table into the checkpoint.
     writes: bool,
 }
 
@@ -77,7 +77,7 @@ impl SharedJoin {
         let right = Schema::new(right.fields[..right.len() - 1].to_vec());
         let converter = |columns: &mut dyn Iterator<Item = usize>| {
             RowFormat::of(columns.map(|column| &right.fields[column]))
-                .invalid(|| "rows with these columns cannot be kept".into())
+                .invalid(|| "rows with these columns cannot be stored".into())
         };
         let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
         Ok(SharedJoin {
@@ -100,7 +100,7 @@ impl SharedJoin {
         })
     }
 
-    /// Takes in changes of the table.
+    /// Receives a batch of table changes.
     fn change(&mut self, batch: &RecordBatch, now_ms: i64) -> Result<()> {
         let width = self.right.len();
         let keys = match self.primary.is_empty() {
@@ -114,7 +114,7 @@ impl SharedJoin {
         let kinds = batch.column(width).as_primitive::<Int8Type>().values();
         for (row, kind) in kinds.iter().enumerate() {
             let value = match RowKind::from_i8(*kind) {
-                // What takes its place follows.
+                // Ignore it: the following `UpdateAfter` replaces the row.
                 Some(RowKind::UpdateBefore) => continue,
                 Some(RowKind::Delete) => None,
                 _ => Some(rows.row(row).as_ref().into()),
@@ -144,8 +144,9 @@ impl SharedJoin {
         }
         if self.bytes > BYTES_MAX {
             return Err(Error::invalid(format!(
-                "the table that FOR SYSTEM_TIME AS OF now joins has more than {} MiB; it is for small tables, which every subtask has \
-                 whole: join larger ones by event time, or without FOR SYSTEM_TIME",
+                "the table that FOR SYSTEM_TIME AS OF now joins has more than {} MiB; it is for small \
+                 tables, which every subtask holds completely: join larger ones by event time, or without \
+                 FOR SYSTEM_TIME",
                 BYTES_MAX >> 20
             )));
         }
@@ -166,7 +167,7 @@ impl SharedJoin {
         Ok(())
     }
 
-    /// Rows of the left input with those of the table that fit them.
+    /// Joins a batch of the left input with the matching table rows.
     fn join(&mut self, batch: &RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
         if self.table.is_none() {
             self.make_table()?;
@@ -214,7 +215,7 @@ impl SharedJoin {
     }
 }
 
-/// Pairs of a row of the batch and one of the table leave if they fulfil the filter.
+/// Emits the pairs of a batch row and a table row that satisfy the filter.
 fn emit(
     output: &SchemaRef,
     filter: &mut Option<Program>,
@@ -294,7 +295,7 @@ impl Operator for SharedJoin {
     }
 
     fn contents(&self) -> Option<Contents> {
-        // Each subtask has the whole table.
+        // Every subtask has the whole table, so only one reports its rows.
         let rows = if self.writes { self.rows.len() as u64 } else { 0 };
         Some(Contents { rows, ..Contents::default() })
     }

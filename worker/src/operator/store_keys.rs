@@ -1,5 +1,4 @@
-//! Store keys of many groups, sorted: all in one buffer, and compared by their first two words, which nearly always
-//! decide.
+//! Sorts many store keys: they share one buffer and are compared by a 16-byte prefix, which nearly always decides the order.
 
 use std::ops::Range;
 
@@ -15,12 +14,12 @@ struct Entry {
 pub struct StoreKeys {
     bytes: Vec<u8>,
     entries: Vec<Entry>,
-    /// Where all keys are the same: left out of the head.
+    /// The byte range that is equal in all keys and therefore left out of the compared prefix.
     common: Range<usize>,
 }
 
 impl StoreKeys {
-    /// For keys that do not differ in the bytes `common`, nor in length before them.
+    /// Creates a list for keys that all have the same bytes in the range `common`.
     pub fn with_common(common: Range<usize>) -> StoreKeys {
         StoreKeys { common, ..StoreKeys::default() }
     }
@@ -71,7 +70,7 @@ mod tests {
             for group in 0..200 {
                 let mut key: Vec<u8> = vec![0, rng.random_range(0..3)];
                 key.resize(2 + common.len(), 7);
-                // Few different bytes, zeros too: long equal beginnings, and keys that begin others.
+                // Use few distinct bytes, including zero, to get long common prefixes and keys that are prefixes of others.
                 key.extend((0..rng.random_range(0..24)).map(|_| rng.random_range(0..2u8)));
                 keys.push(group, |out| out.extend_from_slice(&key));
                 plain.push((key, group));

@@ -1,5 +1,5 @@
-//! What an operator has counted for guards, by version. The counts are its blob, so they are exactly once, and the leader reads
-//! them from each manifest.
+//! An operator's guard counts per model version. The counts are the operator's blob, so they are exactly-once, and the
+//! leader reads them from each manifest.
 
 use crate::error::{Context, Error, Result};
 use ef_proto::model::TALLIES;
@@ -8,14 +8,14 @@ use ef_registry::guard;
 use prost::Message;
 use std::collections::BTreeSet;
 
-/// The counts of this many versions are kept: those that were counted last.
+/// Counts are retained for this many of the most recently counted versions.
 const VERSIONS_MAX: usize = 16;
 
 pub struct Tallies {
     model: String,
-    /// The first subtask takes over the counts of all old ones.
+    /// Whether this is subtask 0, which takes over the counts of all old subtasks on restore.
     is_first: bool,
-    /// The one counted last stands last.
+    /// The counts, with the most recently updated last.
     tallies: Vec<Tally>,
 }
 
@@ -49,7 +49,7 @@ impl Tallies {
                 blob.strip_prefix(TALLIES).ok_or_else(|| Error::corrupt("its counts have an unknown form"))?;
             all.extend(control::Tallies::decode(message).corrupt(|| "its counts".into())?.tallies);
         }
-        // A new text may name another model of the registry.
+        // Keep only this model's counts: a new revision may use another registry model.
         self.tallies = guard::sum(all.iter().filter(|tally| tally.model == self.model));
         Ok(())
     }

@@ -1,5 +1,6 @@
-//! `FOR SYSTEM_TIME AS OF`: each left row with the version of its key that was there at its time. A row waits until event time
-//! has passed it, or has settled there; a version stays until a newer one has taken its place for all rows to come.
+//! The event-time temporal join (`FOR SYSTEM_TIME AS OF`): joins each left row with the version of its key that was
+//! valid at the row's time. A row is buffered until event time has passed it or has settled at its time. A version is
+//! retained until a newer one replaces it for all future rows.
 
 use super::batches::{pick, spread};
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
@@ -17,17 +18,17 @@ use arrow_schema::SchemaRef;
 use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
 
-/// The time of a deletion that has none of its own, as by a record without a value: that of the newest version.
+/// Marks a deletion without a timestamp, such as a tombstone record. It takes the time of the newest version.
 const NEWEST: i64 = i64::MAX;
 
-/// Bytes that a row takes beside its own.
+/// The estimated memory per row in addition to its data.
 const OVERHEAD: usize = 32;
 
 #[derive(Default)]
 struct Rows {
-    /// In the order of time; equal ones as they came.
+    /// The buffered left rows in time order; rows with equal times are in arrival order.
     waiting: Vec<(i64, Box<[u8]>)>,
-    /// Each from its time on. None: from then on there is no row.
+    /// The versions, each with the time from which it is valid. None means that the key is deleted from then on.
     versions: Vec<(i64, Option<Box<[u8]>>)>,
 }
 
@@ -75,7 +76,7 @@ impl Entry for Rows {
         self.waiting.len() + self.versions.len()
     }
 
-    /// When a row can leave, or a version is no longer needed.
+    /// The earliest time at which a row can be emitted or a version can be dropped.
     fn due_ms(&self) -> Option<i64> {
         let row = self.waiting.first().map(|(time_ms, _)| *time_ms);
         let version = self.versions.get(1).map(|(time_ms, _)| *time_ms);
@@ -84,7 +85,7 @@ impl Entry for Rows {
 }
 
 impl Rows {
-    /// Versions that no row from this time on needs go.
+    /// Drops the versions that no row at or after `from_ms` needs.
     fn prune(&mut self, from_ms: i64) {
         let reached = self.versions.partition_point(|(time_ms, _)| *time_ms <= from_ms);
         self.versions.drain(..reached.saturating_sub(1));
@@ -94,7 +95,7 @@ impl Rows {
     }
 }
 
-/// A row with its time and its version.
+/// A left row to emit, with its time and its matching version.
 type Leaving = (i64, Box<[u8]>, Option<Box<[u8]>>);
 
 pub struct TemporalJoin {
@@ -105,7 +106,7 @@ pub struct TemporalJoin {
     converters: [RowFormat; 2],
     filter: Option<Program>,
     watermark: i64,
-    /// Late rows are left rows whose versions may have left before they came.
+    /// A left row counts as late if its version may have been dropped before it arrived.
     untimely: Untimely,
 }
 
@@ -119,8 +120,9 @@ impl TemporalJoin {
     ) -> Result<TemporalJoin> {
         let keys: Vec<usize> = plan.keys.iter().map(|(left, _)| *left).collect();
         let right = Schema::new(right.fields[..right.len() - 1].to_vec());
-        let converter =
-            |schema: &Schema| RowFormat::of(&schema.fields).invalid(|| "rows with these columns cannot be kept".into());
+        let converter = |schema: &Schema| {
+            RowFormat::of(&schema.fields).invalid(|| "rows with these columns cannot be stored".into())
+        };
         let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
         Ok(TemporalJoin {
             output: output.to_arrow(),
@@ -133,7 +135,7 @@ impl TemporalJoin {
         })
     }
 
-    /// Rows up to this time leave. No older ones follow, but late ones.
+    /// Emits the buffered rows up to this time. Any older row that still arrives is late.
     fn leave(&mut self, until_ms: i64, scope: &mut Scope<'_>) -> Result<()> {
         while let Some(due) = self.rows.due(until_ms, scope.store)? {
             let mut leaving = Vec::new();
@@ -154,7 +156,7 @@ impl TemporalJoin {
         Ok(())
     }
 
-    /// Rows that leave with their versions.
+    /// Emits rows joined with their versions.
     fn emit(&mut self, mut leaving: Vec<Leaving>, scope: &mut Scope<'_>) -> Result<()> {
         if leaving.is_empty() {
             return Ok(());
@@ -222,7 +224,7 @@ impl Operator for TemporalJoin {
                 continue;
             };
             let version = match RowKind::from_i8(kinds[row]) {
-                // What takes its place follows.
+                // Ignore it: the following `UpdateAfter` replaces the row.
                 Some(RowKind::UpdateBefore) => continue,
                 Some(RowKind::Delete) => None,
                 _ => Some(bytes),
@@ -242,7 +244,7 @@ impl Operator for TemporalJoin {
             });
             self.rows.touch(id);
         }
-        // An outer row without a key has no version, whatever comes.
+        // In an outer join, a left row with a NULL key can never match, so emit it at once.
         let lost: Vec<u32> = match input == 0 && self.plan.outer {
             true => (0..batch.num_rows() as u32).filter(|row| !has_key(*row as usize)).collect(),
             false => vec![],

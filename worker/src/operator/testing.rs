@@ -1,5 +1,5 @@
-//! For the tests of keyed operators: a store over a BTreeMap, a sink that collects rows, random rows, and aggregates
-//! recomputed the naive way.
+//! Test helpers for keyed operators: a store backed by a `BTreeMap`, a collecting sink, random rows and naive reference
+//! aggregates.
 
 use super::{Emit, Operator, Scope};
 use crate::error::Result;
@@ -15,11 +15,11 @@ use rand::rngs::SmallRng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A store in a map. As Memory it forgets at every snapshot, as the trait says.
+/// A test store backed by a map. As a memory store it is emptied at every snapshot, as the trait requires.
 pub struct MapStore {
     pub kind: Kind,
     pub map: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// Calls so far.
+    /// The number of calls so far.
     pub scans: usize,
     pub range_deletes: usize,
 }
@@ -78,7 +78,7 @@ impl Store for MapStore {
     fn confirm(&mut self, _sequence: u64) {}
 }
 
-/// What an operator emits.
+/// Collects the rows that an operator emits.
 #[derive(Default)]
 pub struct Sink {
     pub main: Vec<RecordBatch>,
@@ -95,7 +95,7 @@ impl Emit for Sink {
     }
 }
 
-/// Everything around an operator: its outputs, its store, its clock.
+/// An operator's test environment: its outputs, store and clock.
 pub struct World {
     pub sink: Sink,
     pub store: MapStore,
@@ -132,7 +132,7 @@ pub enum Value {
 }
 
 impl Value {
-    /// Equal but for the last digits of a double.
+    /// Whether two values are equal, ignoring the last digits of a double.
     pub fn near(&self, other: &Value) -> bool {
         match (self, other) {
             (Value::Float(a), Value::Float(b)) => {
@@ -167,7 +167,7 @@ pub fn value(column: &ArrayRef, row: usize) -> Value {
     }
 }
 
-/// A bitmap, to compare.
+/// Converts a bitmap to a comparable value.
 fn numbers(numbers: &BTreeSet<u32>) -> Value {
     Value::Text(format!("{numbers:?}"))
 }
@@ -253,7 +253,7 @@ pub fn batch_of(rows: &[Vec<Value>]) -> RecordBatch {
     RecordBatch::try_new(schema.to_arrow(), columns).unwrap()
 }
 
-/// Every function, over most types.
+/// Returns every aggregate function, over most types.
 pub fn aggregates(mergeable: bool) -> Vec<Aggregate> {
     let schema = input();
     let call = |function, arg: Option<usize>, filter, distinct| {
@@ -269,7 +269,7 @@ pub fn aggregates(mergeable: bool) -> Vec<Aggregate> {
         };
         Aggregate { function, own: None, arg, arg_ty, filter, distinct, ty }
     };
-    // The type of an AVG is its argument's: whole numbers lose the fraction.
+    // AVG has its argument's type, so the average of integers is truncated.
     let as_ty = |function, arg: usize, ty| Aggregate { ty, ..call(function, Some(arg), None, false) };
     let mut list = vec![
         call(F::Count, None, None, false),
@@ -312,7 +312,7 @@ pub fn aggregates(mergeable: bool) -> Vec<Aggregate> {
     list
 }
 
-/// The aggregate over rows in order of arrival, by its definition.
+/// Naively computes the aggregate over rows given in arrival order.
 pub fn naive(of: &Aggregate, rows: &[&Vec<Value>]) -> Value {
     let mut values: Vec<&Value> = rows
         .iter()
@@ -364,7 +364,7 @@ pub fn naive(of: &Aggregate, rows: &[&Vec<Value>]) -> Value {
     }
 }
 
-/// Keys of these columns, then the aggregates, for each distinct key.
+/// A naive GROUP BY: one row per distinct key, with the key columns followed by the aggregates.
 pub fn naive_groups(keys: &[usize], aggregates: &[Aggregate], rows: &[&Vec<Value>]) -> Vec<Vec<Value>> {
     let names: BTreeSet<String> = rows.iter().map(|row| key_name(keys, row)).collect();
     names
@@ -382,7 +382,7 @@ pub fn key_name(keys: &[usize], row: &[Value]) -> String {
     keys.iter().map(|key| format!("{:?};", row[*key])).collect()
 }
 
-/// The schema of keys and results, with the columns of `more`.
+/// The output schema: keys, aggregate results and the columns in `more`.
 pub fn output(keys: &[usize], aggregates: &[Aggregate], more: &[(&str, DataType)]) -> Schema {
     let mut fields: Vec<Field> = keys.iter().map(|key| input().fields[*key].clone()).collect();
     fields.extend(aggregates.iter().enumerate().map(|(i, of)| Field::new(format!("a{i}"), of.ty.clone(), true)));

@@ -1,4 +1,5 @@
-//! The readings of one key: those that wait for the watermark, and the tallies of those before. No I/O and no clock.
+//! One key's time-series state: the readings that wait for the watermark, and the tallies of earlier readings. No I/O
+//! and no clock.
 
 use super::tally::{Tally, take_f64};
 use crate::error::Result;
@@ -6,37 +7,37 @@ use crate::operator::borders::Borders;
 use crate::operator::keyed::{Entry, take_i64, take_u32};
 use ef_proto::plan::Figure;
 
-/// When the parts of a key are sent.
+/// When a key's partial time-series aggregates are emitted.
 pub enum Periods {
-    /// At the end of each slice in which the key has a row, or a value that holds.
+    /// At the end of each slice in which the key has a row or a carried-forward value.
     Slices(Borders),
-    /// When readings are counted. Figures begin anew after this many milliseconds without a row.
+    /// Whenever readings are counted. The aggregates reset after this many milliseconds without a row.
     Sessions(i64),
-    /// When readings are counted.
+    /// Whenever readings are counted; the aggregates never reset.
     Whole,
 }
 
 #[derive(Clone, Copy)]
 struct Reading {
     time_ms: i64,
-    /// NaN: the row has no value for this figure.
+    /// NaN if the row has no value for this aggregate.
     value: f64,
     figure: u32,
 }
 
 pub struct Series {
-    /// Readings of equal time are in the order of their arrival.
+    /// Readings that wait for the watermark. Those with equal times keep their arrival order.
     waiting: Vec<Reading>,
     is_sorted: bool,
     /// The time of the oldest waiting reading.
     least_ms: i64,
-    /// The time of the newest reading that is counted.
+    /// The time of the newest reading that has been counted.
     counted_ms: i64,
-    /// The last millisecond of the open slice; without slices the next time at which a reading counts or the session ends.
+    /// The last millisecond of the open slice. Without slices, the next time at which a reading is counted or the session ends.
     due_ms: i64,
-    /// A row of the open slice is counted.
+    /// Whether a row of the open slice has been counted.
     has_row: bool,
-    /// One for each figure, or none.
+    /// One tally per aggregate; empty before the first row.
     tallies: Vec<Tally>,
 }
 
@@ -57,7 +58,7 @@ impl Default for Series {
     }
 }
 
-/// What all keys have in common.
+/// The time-series settings shared by all keys.
 pub struct Rules {
     pub figures: Vec<Figure>,
     pub periods: Periods,
@@ -66,8 +67,8 @@ pub struct Rules {
 }
 
 impl Series {
-    /// Takes a row with a value for each figure. `counts_ms`: readings up to this time do not wait. `sent_ms`: slices up to this
-    /// time are sent. False: the row is late.
+    /// Adds a row with one value per aggregate; returns false if it is late. Readings up to `counts_ms` can be counted
+    /// without waiting, and slices up to `sent_ms` have been emitted.
     #[inline]
     pub fn add(
         &mut self,
@@ -137,7 +138,8 @@ impl Series {
         }
     }
 
-    /// Ends the period that is due at `until_ms`, and gives `send` its time and its tallies. No value holds after `last_ms`.
+    /// Closes the period that is due at `until_ms`, and passes its time and tallies to `send`. No value is carried
+    /// forward beyond `last_ms`.
     pub fn close(&mut self, rules: &Rules, until_ms: i64, last_ms: i64, send: impl FnOnce(i64, &[Tally])) {
         let time_ms = match rules.periods {
             Periods::Slices(_) => self.close_slice(rules, last_ms),
@@ -164,11 +166,12 @@ impl Series {
         self.due_ms = self.least_ms.min(self.session_end(rules));
     }
 
-    /// Returns the last millisecond of the slice.
+    /// Closes the open slice and returns its last millisecond.
     fn close_slice(&mut self, rules: &Rules, last_ms: i64) -> i64 {
         let end_ms = self.due_ms + 1;
         self.count(rules, self.due_ms);
-        // What a counter shows at the border, it has counted before it. The row stays a row of the next slice.
+        // A counter reading exactly at the boundary reflects growth before it, so count it here. The row itself still
+        // belongs to the next slice.
         for reading in self.waiting.iter_mut().take_while(|reading| reading.time_ms == end_ms) {
             let figure = &rules.figures[reading.figure as usize];
             if figure.measure.is_counter() && !reading.value.is_nan() {
@@ -181,11 +184,11 @@ impl Series {
     }
 }
 
-/// Room for readings that a key keeps when it needs none.
+/// The spare capacity, in readings, that a key's buffer keeps when it is shrunk.
 const SPARE_READINGS: usize = 64;
 
 impl Entry for Series {
-    const OWNER: &'static str = "figures from readings";
+    const OWNER: &'static str = "time-series aggregates";
 
     fn put(&self, out: &mut Vec<u8>) {
         out.extend([self.counted_ms, self.due_ms].into_iter().flat_map(i64::to_le_bytes));

@@ -1,23 +1,23 @@
-//! The rules of each figure: what the readings of one key add up to, in the order of time. `docs/readings.md` states them.
+//! Computes each time-series aggregate from one key's readings in time order, as specified in `docs/readings.md`.
 
 use crate::error::Result;
 use crate::operator::keyed::take_i64;
 use ef_proto::plan::{Figure, Measure, Part};
 
-/// A counter that falls to more than this share of its value was not reset.
+/// A counter that drops but stays above this fraction of its value is not considered reset.
 const DIP: f64 = 0.9;
 
 #[derive(Clone, Copy)]
 pub struct Tally {
     /// The time of the newest reading.
     pub read_ms: i64,
-    /// The value from which the figure goes on. NaN: there is none yet.
+    /// The last accepted value; NaN if there is none yet.
     value: f64,
-    /// A counter's reading that counts only if the next one confirms it. NaN: there is none.
+    /// A suspicious counter reading, which counts only if the next reading confirms it; NaN if there is none.
     doubted: f64,
-    /// The time before this is counted.
+    /// All time before this instant has been counted.
     counted_ms: i64,
-    /// The parts since they were last taken. The amount is NaN if nothing was counted.
+    /// The partial results since they were last emitted. `amount` is NaN if nothing was counted.
     amount: f64,
     time_ms: i64,
 }
@@ -34,7 +34,7 @@ impl Tally {
         !self.amount.is_nan()
     }
 
-    /// Whether the value still holds at this time.
+    /// Whether the last value is still carried forward at this time.
     pub fn holds_at(&self, figure: &Figure, time_ms: i64) -> bool {
         figure.measure.holds() && self.has_value() && time_ms < self.end_ms(figure)
     }
@@ -50,7 +50,7 @@ impl Tally {
         self.counted_ms = until_ms;
     }
 
-    /// No reading comes before this time.
+    /// Carries the last value forward to `until_ms`, before which no further reading arrives.
     #[inline]
     pub fn hold(&mut self, figure: &Figure, until_ms: i64) {
         let until_ms = until_ms.min(self.end_ms(figure));
@@ -77,7 +77,7 @@ impl Tally {
         self.read_ms = time_ms;
     }
 
-    /// How much the counter has grown with this reading.
+    /// Returns how much the counter has grown with this reading.
     #[inline]
     fn step(&mut self, figure: &Figure, value: f64) -> f64 {
         let believed = |step: f64| if figure.max_step.is_some_and(|most| step > most) { 0.0 } else { step };
@@ -107,7 +107,7 @@ impl Tally {
         })
     }
 
-    /// The parts were sent.
+    /// Clears the partial results after they were emitted.
     pub fn clear_parts(&mut self) {
         (self.amount, self.time_ms) = (f64::NAN, 0);
     }

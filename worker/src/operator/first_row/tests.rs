@@ -1,5 +1,5 @@
-//! One row of each key leaves, the one that a look at all rows would choose, over restarts and spills; and a Top-N's state goes
-//! on.
+//! Tests that each key emits the one row that a naive scan would choose, across restarts and spills, and that Top-N
+//! state can be restored.
 
 use super::*;
 use crate::operator::testing::{Value, World, restart, rows_of, sorted};
@@ -54,7 +54,7 @@ fn batch(rows: &[Row]) -> RecordBatch {
     RecordBatch::try_new(input().to_arrow(), columns).expect("rows")
 }
 
-/// Numbers of the rows that have left.
+/// The row numbers of the emitted rows.
 fn left(world: &World) -> Vec<i64> {
     let rows = sorted(rows_of(&world.sink.main));
     let number = |row: &Vec<Value>| match row.as_slice() {
@@ -66,7 +66,7 @@ fn left(world: &World) -> Vec<i64> {
     numbers
 }
 
-/// `steps`: batches and the watermarks behind them.
+/// The reference result. `steps` are batches, each with the watermark that follows it.
 fn naive(steps: &[(Vec<Row>, i64)], time: Time) -> Vec<i64> {
     let keys: BTreeSet<i64> = steps.iter().flat_map(|(rows, _)| rows).map(|row| row.0).collect();
     let first = |key: i64| {
@@ -94,7 +94,7 @@ fn naive(steps: &[(Vec<Row>, i64)], time: Time) -> Vec<i64> {
 }
 
 #[test]
-fn the_first_row_of_each_key_leaves_once() {
+fn first_row_of_each_key_is_emitted_once() {
     for (seed, store) in (0..80).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let time = if rng.random_bool(0.7) { Time::Event { column: 1 } } else { Time::Processing };
@@ -128,7 +128,7 @@ fn the_first_row_of_each_key_leaves_once() {
 }
 
 #[test]
-fn rows_that_a_top_n_has_let_go_do_not_leave_again() {
+fn rows_emitted_by_a_top_n_are_not_emitted_again() {
     for (store, time) in [Kind::Memory, Kind::Disk]
         .into_iter()
         .flat_map(|kind| [(kind, Time::Event { column: 1 }), (kind, Time::Processing)])
@@ -144,7 +144,7 @@ fn rows_that_a_top_n_has_let_go_do_not_leave_again() {
         first.on_batch(0, batch(&[(8999, Some(2), 1), (9000, Some(3), 2)]), &mut world.scope()).expect("taken");
         first.on_watermark(i64::MAX - 1, &mut world.scope()).expect("left");
         assert_eq!(left(&world), [2], "{store:?}, {time:?}");
-        // And so it stays behind the next checkpoint.
+        // This still holds after the next checkpoint.
         let mut fresh = make(time, None);
         restart(&mut first, &mut fresh, &mut world);
         fresh.on_batch(0, batch(&[(0, Some(i64::MAX - 1), 3)]), &mut world.scope()).expect("taken");
@@ -154,13 +154,13 @@ fn rows_that_a_top_n_has_let_go_do_not_leave_again() {
 }
 
 #[test]
-fn a_row_that_waits_outlives_the_time_to_live() {
+fn buffered_row_outlives_the_ttl() {
     let (mut first, mut world) = (make(Time::Event { column: 1 }, Some(10)), World::new(Kind::Memory));
     first.on_batch(0, batch(&[(1, Some(5), 1)]), &mut world.scope()).expect("taken");
     first.on_clock(&mut world.at(100_000)).expect("on time");
     first.on_watermark(5, &mut world.scope()).expect("left");
     assert_eq!(left(&world), [1]);
-    // What has left is forgotten after it.
+    // An emitted key is forgotten after the TTL.
     first.on_clock(&mut world.at(200_000)).expect("on time");
     first.on_batch(0, batch(&[(1, Some(6), 2)]), &mut world.scope()).expect("taken");
     first.on_watermark(6, &mut world.scope()).expect("left");

@@ -1,4 +1,4 @@
-//! Which results of a batch's keys differ from those before it.
+//! Detects which keys' aggregate results were changed by a batch.
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Decimal128Type, Float32Type, Float64Type, Int64Type};

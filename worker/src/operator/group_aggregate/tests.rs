@@ -1,4 +1,4 @@
-//! The changelog, applied row by row, must hold what a recomputation over all rows gives, after every batch.
+//! Tests that after every batch, applying the changelog gives the same result as recomputing over all rows.
 
 use super::*;
 use crate::operator::testing::*;
@@ -11,7 +11,7 @@ fn history(seed: u64, keys: &[usize], kind: Kind, retracting: bool, distinct: bo
     let mut rng = SmallRng::seed_from_u64(seed);
     let context = format!("seed {seed}, keys {keys:?}, {kind:?}, retracting {retracting}, distinct {distinct}");
     let mut aggregates = if distinct { Vec::new() } else { aggregates(false) };
-    // With retraction "first" and "last" depend on which of two equal rows goes: they have their own test.
+    // With retractions, FIRST_VALUE and LAST_VALUE depend on which of two equal rows is removed, so they are tested separately.
     if retracting {
         aggregates.retain(|of| {
             !matches!(of.function, plan::AggregateFunction::FirstValue | plan::AggregateFunction::LastValue)
@@ -135,7 +135,7 @@ fn rows_before_the_first_tick_of_the_clock_do_not_expire_at_it() {
         operator.on_batch(0, batch_of(&[row_of(1)]), &mut out.at(10_000)).unwrap();
         operator.on_clock(&mut out.at(10_010)).unwrap();
         operator.on_batch(0, batch_of(&[row_of(1)]), &mut out.at(10_020)).unwrap();
-        // After a restore too, and there a group that is touched first is kept by what it was touched at.
+        // This also holds after a restore, where a group touched before the first tick expires relative to that touch.
         let mut fresh = make();
         restart(&mut operator, &mut fresh, &mut out);
         fresh.on_batch(0, batch_of(&[row_of(1)]), &mut out.at(10_900)).unwrap();
@@ -143,7 +143,7 @@ fn rows_before_the_first_tick_of_the_clock_do_not_expire_at_it() {
         fresh.on_batch(0, batch_of(&[row_of(1)]), &mut out.at(11_600)).unwrap();
         let last = rows_of(&out.sink.main).pop();
         assert_eq!(last, Some([1, 4, 2].map(Value::Int).to_vec()), "{kind:?}: the fourth row updates the same count");
-        // And one that had expired while the job was down starts again.
+        // A group that expired while the job was down starts from scratch.
         let mut fresh = make();
         restart(&mut operator, &mut fresh, &mut out);
         fresh.on_clock(&mut out.at(20_000)).unwrap();
@@ -154,7 +154,7 @@ fn rows_before_the_first_tick_of_the_clock_do_not_expire_at_it() {
 }
 
 #[test]
-fn groups_that_were_kept_for_ever_have_their_time_to_live_from_the_run_on_that_gives_them_one() {
+fn ttl_added_later_counts_from_the_run_that_adds_it() {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let make = |ttl_ms| {
         let plan = plan::GroupAggregate { keys: vec![0], aggregates: count.clone(), retracting: false, ttl_ms };

@@ -1,5 +1,5 @@
-//! Random changes of random aggregates against a plain recomputation: what both texts have sees all rows, what is new those from
-//! the change on.
+//! Tests random changes of an operator's aggregates against a recomputation: aggregates in both revisions see all rows,
+//! new ones only the rows after the change.
 
 use super::*;
 use crate::frame::END_OF_TIME;
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 const KEYS: [usize; 2] = [0, 1];
 
-/// An aggregate, and whether it sees all rows.
+/// The aggregates, each with whether it sees all rows.
 type Calls = Vec<(Aggregate, bool)>;
 
 fn windows(window: Window, phase: Phase, aggregates: &[Aggregate]) -> OperatorKind {
@@ -32,7 +32,7 @@ fn groups(aggregates: &[Aggregate]) -> OperatorKind {
     OperatorKind::GroupAggregate(GroupAggregate { keys, aggregates, retracting: false, ttl_ms: None })
 }
 
-/// Keys, partial results, and what the global phase needs.
+/// The schema of partial results: keys, partial aggregates and the columns that the global phase needs.
 fn partial(aggregates: &[Aggregate]) -> Schema {
     let mut schema = output(&KEYS, &[], &[("slice_end", DataType::Int64), ("rows", DataType::Int64)]);
     let states = aggregates.iter().flat_map(Aggregate::state_types).map(|ty| Field::new("state", ty, true));
@@ -55,7 +55,7 @@ fn started(kind: &OperatorKind) -> Box<dyn Operator> {
     build(kind, &[input], &output, 128, 0..128).unwrap()
 }
 
-/// The windows of a key's rows; each with the numbers of its rows.
+/// Assigns a key's rows to windows, and returns each window with its row numbers.
 fn windows_of(window: &Window, times: &[i64]) -> BTreeMap<(i64, i64), Vec<usize>> {
     let mut found: BTreeMap<(i64, i64), Vec<usize>> = BTreeMap::new();
     if let Window::Session { gap_ms } = window {
@@ -63,7 +63,7 @@ fn windows_of(window: &Window, times: &[i64]) -> BTreeMap<(i64, i64), Vec<usize>
         sorted.sort_unstable();
         for session in sorted.chunk_by(|a, b| b.0 - a.0 <= *gap_ms) {
             let mut rows: Vec<usize> = session.iter().map(|(_, row)| *row).collect();
-            rows.sort_unstable(); // as they came
+            rows.sort_unstable(); // in arrival order
             found.insert((session[0].0, session[session.len() - 1].0 + gap_ms), rows);
         }
         return found;
@@ -97,7 +97,7 @@ fn results(calls: &Calls, rows: &[&(Vec<Value>, bool)]) -> Vec<Value> {
     calls.iter().map(of).collect()
 }
 
-/// Rows, each with whether it came after the last change of what an aggregate needs to see it.
+/// The expected results. Each row is paired with whether it arrived after the change, so that new aggregates see it.
 fn expected(window: Option<&Window>, calls: &Calls, rows: &[(Vec<Value>, bool)]) -> Vec<Vec<Value>> {
     let mut by_key: BTreeMap<String, Vec<&(Vec<Value>, bool)>> = BTreeMap::new();
     rows.iter().for_each(|row| by_key.entry(key_name(&KEYS, &row.0)).or_default().push(row));
@@ -105,7 +105,7 @@ fn expected(window: Option<&Window>, calls: &Calls, rows: &[(Vec<Value>, bool)])
     for rows in by_key.values() {
         let key: Vec<Value> = KEYS.iter().map(|key| rows[0].0[*key].clone()).collect();
         let Some(window) = window else {
-            // Only those that have changed since leave again.
+            // Only results that have changed since are emitted again.
             if rows.iter().any(|(_, later)| *later) {
                 out.push([key, results(calls, rows)].concat());
             }
@@ -141,7 +141,7 @@ fn change(rng: &mut SmallRng, mergeable: bool, kind: Kind, window: Option<Window
         })
         .collect();
     if window.is_none() {
-        // Else a key whose results stay as they are would say nothing.
+        // Otherwise a key whose results are unchanged would emit nothing.
         now.push(all[0].clone());
         from.push(0);
     }
@@ -200,7 +200,7 @@ fn change(rng: &mut SmallRng, mergeable: bool, kind: Kind, window: Option<Window
         found = rows_of(&cloud.sink.main);
     }
     if window.is_none() {
-        // The last that is said of each key.
+        // Keep the last result emitted for each key.
         let last = found.into_iter().map(|mut row| {
             row.pop();
             (key_name(&[0, 1], &row), row)
@@ -212,7 +212,7 @@ fn change(rng: &mut SmallRng, mergeable: bool, kind: Kind, window: Option<Window
 }
 
 #[test]
-fn aggregates_that_both_texts_have_go_on_and_new_ones_begin() {
+fn shared_aggregates_resume_and_new_ones_start_empty() {
     let offset_ms = 0;
     let windows = [
         Window::Tumble { size_ms: 100, offset_ms },

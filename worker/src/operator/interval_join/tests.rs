@@ -1,5 +1,5 @@
-//! The join against its definition, whatever comes in which order, and over restarts and spills. What leaves is never older than
-//! event time as those below know it.
+//! Compares the interval join with a naive join, for any arrival order and across restarts and spills. No output row
+//! may be older than the downstream watermark.
 
 use super::*;
 use crate::operator::testing::{Value, World, restart, rows_of, sorted};
@@ -89,7 +89,7 @@ fn naive(plan: &plan::Join, [left, right]: &[Vec<Row>; 2]) -> Vec<Vec<Value>> {
 }
 
 #[test]
-fn rows_meet_within_their_time() {
+fn rows_match_within_the_interval() {
     for (seed, store) in (0..240).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let least = rng.random_range(-20..15);
@@ -117,7 +117,7 @@ fn rows_meet_within_their_time() {
                 0 => {
                     let mut fresh = make(&plan);
                     restart(&mut join, &mut fresh, &mut world);
-                    // Event time is not kept: the next watermark says it.
+                    // Event time is not in the checkpoint: the next watermark restores it.
                     fresh.on_watermark(watermark, &mut world.scope()).expect("nothing is due");
                     join = fresh;
                 }
@@ -142,7 +142,7 @@ fn rows_meet_within_their_time() {
 }
 
 #[test]
-fn one_row_meets_more_than_a_batch() {
+fn one_row_matches_more_rows_than_a_batch() {
     let plan = plan(JoinKind::Left, -10, 10, false);
     let (mut join, mut world) = (make(&plan), World::new(Kind::Memory));
     let row = |value| Row { key: Some(1), time: Some(100), value };
@@ -154,7 +154,7 @@ fn one_row_meets_more_than_a_batch() {
 }
 
 #[test]
-fn more_rows_than_memory_has_leave_in_pieces() {
+fn state_larger_than_memory_is_emitted_in_chunks() {
     let plan = plan(JoinKind::Anti, -10, 10, false);
     let (mut join, mut world) = (make(&plan), World::new(Kind::Disk));
     join.restore(&mut world.store, &[]).expect("a fresh start");
@@ -171,7 +171,7 @@ fn more_rows_than_memory_has_leave_in_pieces() {
 }
 
 #[test]
-fn row_behind_event_time_still_meets_who_is_there_and_is_counted() {
+fn late_row_still_matches_buffered_rows_and_is_counted() {
     let plan = plan(JoinKind::Inner, 0, 10, false);
     let (mut join, mut world) = (make(&plan), World::new(Kind::Memory));
     join.restore(&mut world.store, &[]).expect("a fresh start");

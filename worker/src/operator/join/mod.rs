@@ -1,7 +1,8 @@
-//! Join of two inputs by key, over all rows that have come: each row meets those of the other input that came before it. What has
-//! left is taken back when a row of either input is, or when a row without a partner finds one.
+//! The regular (unbounded) equi-join: each row is matched with all earlier rows of the other input. An output row is
+//! retracted when one of its input rows is retracted, or when a null-padded row finds a match.
 //!
-//! Rows of a batch meet the other input's rows together, because they do not change those; only how many partners each has.
+//! All rows of a batch probe the other input together, because they change only the match counts of its rows, not the
+//! rows themselves.
 
 mod pairs;
 mod side;
@@ -36,34 +37,34 @@ pub struct Join {
     retracting: [bool; 2],
     matches_nulls: bool,
     filter: Option<Program>,
-    /// Left columns and right columns, which the filter reads.
+    /// The schema that the filter reads: the left columns, then the right columns.
     pair: SchemaRef,
     output: SchemaRef,
-    /// The output says what rows do.
+    /// Whether the output is a changelog.
     updates: bool,
-    /// When this input ended, by the processing clock. See [`SETTLED_MS`].
+    /// The processing time at which each input ended. See [`SETTLED_MS`].
     ended_ms: [Option<i64>; 2],
-    /// By input.
+    /// The state TTL of each input.
     ttls_ms: [Option<u64>; 2],
     now_ms: i64,
     next_expiry_ms: i64,
 }
 
-/// Rows are not kept once the other input has ended so long ago: they have met all that they can. In a job that is drained all
-/// inputs end within seconds, and one that goes on from its savepoint reads more of them.
+/// Rows are no longer stored once the other input ended this long ago, because no new match can arrive. The delay is
+/// for drained jobs: their inputs all end within seconds, but deliver more rows after resuming from the savepoint.
 const SETTLED_MS: i64 = 60_000;
 
-/// A batch of one input, and where its rows belong.
+/// An input batch, with the key slot and retraction flag of each row.
 struct Arrived {
     input: usize,
-    /// Without `_op`.
+    /// The rows, without the `_op` column.
     rows: RecordBatch,
-    /// By row; [`NO_GROUP`]: a NULL among the keys, which is equal to nothing.
+    /// The key slot of each row; [`NO_GROUP`] if a key column is NULL, which matches nothing.
     groups: Vec<u32>,
     retracts: Vec<bool>,
 }
 
-/// Rows of a batch and of the other input that may belong together, by row of the batch.
+/// Candidate matches between batch rows and stored rows of the other input, ordered by batch row.
 type Pairs = Vec<(u32, Place)>;
 
 impl Join {
@@ -100,7 +101,7 @@ impl Join {
         })
     }
 
-    /// By input: rows that came before this second have expired.
+    /// For each input, the time in seconds before which its rows have expired.
     fn expiries_s(&self) -> [u32; 2] {
         self.ttls_ms.map(|ttl_ms| {
             let ttl_s = ttl_ms.map(|ttl_ms| ttl_ms.div_ceil(1000));
@@ -128,7 +129,7 @@ impl Join {
         Ok(Arrived { input, rows, groups, retracts })
     }
 
-    /// Reads the rows of the keys that are new to the table.
+    /// Loads from the store the rows of keys that are not in memory yet.
     fn look_up(&mut self, store: &mut dyn Store) -> Result<()> {
         if !self.keys.must_look_up(store)? {
             return Ok(());
@@ -160,7 +161,7 @@ impl Join {
         Ok(())
     }
 
-    /// The rows of the batch come to their side, or go from it.
+    /// Adds the batch's rows to their side's state, or removes them if they are retractions.
     fn keep(&mut self, arrived: &Arrived, partners: &[u32]) -> Result<()> {
         let encoded = self.sides[arrived.input].encode(&arrived.rows)?;
         let since_s = seconds(self.now_ms);

@@ -1,4 +1,4 @@
-//! Which rows belong together, and what leaves for that: pairs, and rows without a partner.
+//! Matches the rows of a regular join and produces its output: joined pairs and null-padded rows.
 
 use super::side::Place;
 use super::{Arrived, Join, Pairs};
@@ -12,17 +12,17 @@ use ef_proto::plan::JoinKind;
 use ef_proto::schema::RowKind;
 use std::sync::Arc;
 
-/// A row that leaves, or is taken back.
+/// An output row of the join, to be inserted or retracted.
 pub struct Change {
     kind: RowKind,
-    /// The row's number in the batch.
+    /// The index of the row in the input batch.
     own: Option<u32>,
-    /// The partner's place among the rows of the other input.
+    /// The position of the matching row in the other input's state.
     other: Option<Place>,
 }
 
 impl Join {
-    /// Rows of this input leave without a partner.
+    /// Whether unmatched rows of this input are emitted.
     fn is_outer(&self, input: usize) -> bool {
         match self.kind {
             JoinKind::Left => input == 0,
@@ -36,7 +36,7 @@ impl Join {
         matches!(self.kind, JoinKind::Semi | JoinKind::Anti)
     }
 
-    /// Those of the pairs that fulfil the filter.
+    /// Returns the pairs that satisfy the join filter.
     pub(super) fn filtered(&mut self, arrived: &Arrived, pairs: Pairs) -> Result<Pairs> {
         let Some(mut filter) = self.filter.take() else { return Ok(pairs) };
         let mut kept = Vec::with_capacity(pairs.len());
@@ -54,7 +54,7 @@ impl Join {
         Ok(kept)
     }
 
-    /// One row of the batch, with its partners.
+    /// Appends the output changes for one batch row and its matches.
     pub(super) fn change(&mut self, arrived: &Arrived, row: u32, partners: &[(u32, Place)], changes: &mut Vec<Change>) {
         let (input, retracts) = (arrived.input, arrived.retracts[row as usize]);
         let (kind, back) = match retracts {
@@ -81,7 +81,7 @@ impl Join {
             let after = if retracts { before.saturating_sub(1) } else { before + 1 };
             self.sides[1 - input].set_partners(*place, after);
             let turns = if retracts { after == 0 } else { before == 0 };
-            // The row alone goes when its first partner comes, and comes back when the last one goes.
+            // The null-padded row is retracted when its first match arrives, and emitted again when its last match is retracted.
             let alone = Change { kind: back, own: None, other: Some(*place) };
             match self.kind {
                 JoinKind::Semi if turns => changes.push(Change { kind, ..alone }),

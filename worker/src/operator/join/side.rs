@@ -1,8 +1,9 @@
-//! The rows of one input by key, in memory and in the store.
+//! The rows of one join input by key, in memory and in the store.
 //!
-//! Rows of a key lie in segments, so that a key with many rows is not written whole each time. Store key: key group u16, the
-//! key's bytes, input u8, segment u32, big endian. Value: how many segments the key has (u32, in the first one), then for each
-//! row its length, the second in which it came, its partners (u32 each), and the row in Arrow's row format; little endian.
+//! A key's rows are split into segments, so that a key with many rows is not rewritten completely each time. Store key
+//! (big endian): key group u16, the key's bytes, input u8, segment u32. Value (little endian): the key's segment count
+//! (u32, read from the first segment), then for each row its length, arrival second and match count (u32 each), and the
+//! row in Arrow's row format.
 
 use crate::error::{Context, Error, Result};
 use crate::operator::row_format::RowFormat;
@@ -18,22 +19,22 @@ use hashbrown::{HashSet, HashTable};
 use std::hash::BuildHasher;
 use std::ops::Range;
 
-/// Rows of a segment.
+/// The number of rows per segment.
 pub const SEGMENT: usize = 64;
 
-/// Bytes that a row takes beside its own.
+/// The estimated memory per row in addition to its data.
 const OVERHEAD: usize = 48;
 
 #[derive(Debug)]
 pub struct Row {
     pub bytes: Box<[u8]>,
-    /// Rows of the other input that it is joined with; kept where a row without any counts.
+    /// The number of matching rows in the other input; maintained only for outer, semi and anti joins.
     pub partners: u32,
-    /// When it came, in seconds of the processing clock.
+    /// The row's arrival, in seconds of processing time.
     pub since_s: u32,
 }
 
-/// A row by its key's group and its position there.
+/// The position of a stored join row: its key slot and its index among the key's rows.
 pub type Place = (u32, u32);
 
 pub struct Side {
@@ -41,10 +42,11 @@ pub struct Side {
     pub schema: SchemaRef,
     converter: RowFormat,
     groups: Vec<Vec<Row>>,
-    /// Where each row is, by group and content; None: rows are only added.
+    /// An index from key slot and row contents to position, for retractions. None if the input is append-only.
     index: Option<HashTable<Place>>,
     hasher: RandomState,
-    /// Groups and segments that the store lacks. None: the store is memory, and gets all.
+    /// The key slots and segments changed since the last write. None for the memory store, which gets all state at
+    /// every snapshot.
     dirty: Option<HashSet<(u32, u32), RandomState>>,
     bytes: usize,
 }
@@ -93,7 +95,7 @@ impl Side {
         self.converter.encode(batch.columns(), "encoding rows of a join")
     }
 
-    /// These rows as columns.
+    /// Decodes the rows at these positions into columns.
     pub fn decode(&self, places: impl Iterator<Item = Place>) -> Result<Vec<ArrayRef>> {
         let rows = places.map(|(group, at)| &*self.groups[group as usize][at as usize].bytes);
         self.converter.decode(rows, "rows of a join")
@@ -103,7 +105,7 @@ impl Side {
         let rows = &mut self.groups[group as usize];
         let at = rows.len() as u32;
         if at == 0 {
-            // Most keys have one row, and a vector begins with room for four.
+            // Most keys have one row, but a `Vec` would allocate capacity for four.
             rows.reserve_exact(1);
         }
         self.bytes += row.bytes.len() + OVERHEAD;
@@ -120,7 +122,7 @@ impl Side {
         self.touch(group, at);
     }
 
-    /// Takes a row with this content away, if there is one.
+    /// Removes one row with these contents, if there is one.
     pub fn remove(&mut self, group: u32, bytes: &[u8]) {
         let Some(index) = &mut self.index else { return };
         let (groups, hash) = (&self.groups, self.hasher.hash_one((group, bytes)));
@@ -130,7 +132,7 @@ impl Side {
         self.take(group, at);
     }
 
-    /// The last row of the group moves to the place of the one that goes.
+    /// Removes the row at `at`, moving the key's last row into its position.
     fn take(&mut self, group: u32, at: u32) {
         let rows = &mut self.groups[group as usize];
         let last = rows.len() as u32 - 1;
@@ -147,7 +149,7 @@ impl Side {
         self.touch(group, at);
         self.touch(group, last);
         if (last as usize).is_multiple_of(SEGMENT) {
-            // There is a segment less, which the first one says.
+            // The segment count has decreased, and it is stored in the first segment.
             self.touch(group, 0);
         }
     }
@@ -161,12 +163,12 @@ impl Side {
         let Some(dirty) = &mut self.dirty else { return };
         dirty.insert((group, at / SEGMENT as u32));
         if (at as usize).is_multiple_of(SEGMENT) {
-            // It may be a new one, which the first one counts.
+            // This may be a new segment, and the segment count is stored in the first segment.
             dirty.insert((group, 0));
         }
     }
 
-    /// Forgets rows that came before this second.
+    /// Removes rows that arrived before this second, and returns the key slots that became empty.
     pub fn expire(&mut self, before_s: u32) -> Vec<u32> {
         let mut emptied = Vec::new();
         for group in 0..self.groups.len() as u32 {
@@ -198,7 +200,7 @@ impl Side {
         self.bytes + self.groups.capacity() * size_of::<Vec<Row>>() + dirty + index
     }
 
-    /// What follows the bytes of a key in the store.
+    /// Appends the suffix of a store key: the input and segment numbers.
     pub fn suffix(&self, segment: u32, out: &mut Vec<u8>) {
         out.push(self.number);
         out.extend_from_slice(&segment.to_be_bytes());
@@ -208,7 +210,7 @@ impl Side {
         self.rows(group).len().div_ceil(SEGMENT) as u32
     }
 
-    /// Calls back with each segment of memory; None: the store is to delete it.
+    /// Calls `put` for each segment to write; a value of None deletes the segment.
     pub fn write(&mut self, keys: &Keys, mut put: impl FnMut(&[u8], Option<&[u8]>) -> Result<()>) -> Result<()> {
         let mut value = Vec::new();
         let Some(dirty) = self.dirty.as_mut().map(std::mem::take) else {
@@ -244,9 +246,9 @@ impl Side {
         Ok(())
     }
 
-    /// Segments of a group that has no rows any more, which the store may have.
+    /// Returns the segments that the store may still hold for a key that has no rows left.
     pub fn forget(&mut self, group: u32) -> Range<u32> {
-        // Rows go from the last one down, so that each segment from the first on has been touched.
+        // Rows are removed from the end, so every segment from the first on is marked dirty.
         let touched = |dirty: &mut HashSet<_, _>| (0..).take_while(|segment| dirty.remove(&(group, *segment))).count();
         0..self.dirty.as_mut().map_or(0, touched) as u32
     }
@@ -263,7 +265,7 @@ impl Side {
         }
     }
 
-    /// Takes in a segment as the store has it, in the order of segments. Returns how many the key has.
+    /// Loads a stored segment and returns the key's segment count. Segments must be loaded in order.
     pub fn load(&mut self, group: u32, mut value: &[u8]) -> Result<u32> {
         let segments = value.try_get_u32_le().map_err(|_| damaged())?;
         while !value.is_empty() {
@@ -278,7 +280,7 @@ impl Side {
     }
 }
 
-/// Whether a value of the store has nothing but rows from before this second, and no further segment.
+/// Whether a stored value is its key's only segment and holds only rows from before this second.
 pub fn is_expired(value: &[u8], before_s: u32) -> Result<bool> {
     let mut rest = value;
     let number = |rest: &mut &[u8]| rest.try_get_u32_le().map_err(|_| damaged());
@@ -293,7 +295,7 @@ pub fn is_expired(value: &[u8], before_s: u32) -> Result<bool> {
     Ok(is_alone)
 }
 
-/// The input whose rows a key of the store has.
+/// Returns the input number that is encoded in a store key.
 pub fn of_key(key: &[u8]) -> Result<usize> {
     match key.len().checked_sub(5).map(|at| key[at]) {
         Some(input @ (0 | 1)) => Ok(usize::from(input)),

@@ -1,5 +1,5 @@
-//! The join against its definition: what all changes leave is the join of what both inputs hold, whatever comes in which order,
-//! and over restarts and spills.
+//! Compares the regular join with a naive join: applying all output changes must give the join of both inputs' current
+//! rows, for any arrival order and across restarts and spills.
 
 use super::*;
 use crate::operator::testing::{Value, World, restart, rows_of, sorted};
@@ -58,7 +58,7 @@ fn batch(rows: &[(Pair, bool)], retracting: bool) -> RecordBatch {
     RecordBatch::try_new(input(retracting).to_arrow(), columns).expect("rows")
 }
 
-/// The join of two tables by its definition.
+/// A naive reference join of two tables.
 fn naive(plan: &plan::Join, left: &[Pair], right: &[Pair]) -> Vec<Vec<Value>> {
     let matches = |l: &Pair, r: &Pair| {
         (plan.matches_nulls || l.0.is_some()) && l.0 == r.0 && (plan.filter.is_none() || l.1 < r.1)
@@ -87,7 +87,7 @@ fn naive(plan: &plan::Join, left: &[Pair], right: &[Pair]) -> Vec<Vec<Value>> {
     sorted(out)
 }
 
-/// What is left of a changelog. Nothing is taken back that is not there.
+/// Materializes a changelog, asserting that only existing rows are retracted.
 fn left_over(batches: &[RecordBatch], updates: bool) -> Vec<Vec<Value>> {
     let mut rows: Vec<Vec<Value>> = Vec::new();
     for mut row in rows_of(batches) {
@@ -109,7 +109,7 @@ fn run(seed: u64, store: Kind) {
     let (mut join, mut world) = (make(&plan), World::new(store));
     join.restore(&mut world.store, &[]).expect("a fresh start");
     let mut tables: [Vec<Pair>; 2] = Default::default();
-    // Few keys: more rows of one than a segment holds.
+    // Use few keys, so that one key has more rows than a segment holds.
     let keys = if rng.random_bool(0.3) { 2 } else { 12 };
     // An input may end before the other one.
     let mut over = None;
@@ -146,7 +146,7 @@ fn run(seed: u64, store: Kind) {
         assert_eq!(found, naive(&plan, &tables[0], &tables[1]), "seed {seed}, {store:?}, {plan:?}");
     }
     if retracting == [true, true] && over.is_none() {
-        // Nothing of it stays.
+        // No state may remain.
         for (input, table) in tables.iter_mut().enumerate() {
             let rows: Vec<(Pair, bool)> = table.drain(..).map(|row| (row, true)).collect();
             join.on_batch(input, batch(&rows, true), &mut world.scope()).expect("joined");
@@ -157,7 +157,7 @@ fn run(seed: u64, store: Kind) {
 }
 
 #[test]
-fn changes_leave_the_join_of_both_tables() {
+fn changelog_materializes_to_the_join_of_both_tables() {
     for seed in 0..100 {
         run(seed, Kind::Memory);
         run(seed, Kind::Disk);
@@ -165,13 +165,13 @@ fn changes_leave_the_join_of_both_tables() {
 }
 
 #[test]
-fn rows_that_meet_a_table_at_its_end_are_not_kept() {
+fn rows_are_not_stored_after_the_other_input_has_ended() {
     for kind in KINDS {
         let plan = plan(kind, [false; 2], false, false);
         let (mut join, mut world) = (make(&plan), World::new(Kind::Memory));
         join.on_batch(1, batch(&[((Some(1), 1), false)], false), &mut world.scope()).expect("kept");
         join.on_input_end(1, 1_000);
-        // A job that is drained may still go on: the row meets those that come then.
+        // A drained job may still resume, and the row must match the rows that arrive then.
         join.on_batch(0, batch(&[((Some(1), 2), false)], false), &mut world.at(2_000)).expect("joined");
         let rows: Vec<(Pair, bool)> = (0..5000).map(|row| ((Some(row % 1000), row), false)).collect();
         join.on_batch(0, batch(&rows, false), &mut world.at(1_000 + SETTLED_MS)).expect("joined");

@@ -1,6 +1,6 @@
-//! Publishes a learner's versions as a sink publishes rows: a version is staged in the blob at a barrier, and goes to the
-//! registry when that checkpoint is complete. So no version comes from rows that a crash takes back. After a crash the restored
-//! blob is published again, and the registry recognises its own version.
+//! Publishes a learner's versions with two-phase commit, like a sink: a version is staged in the blob at a barrier and
+//! sent to the registry when that checkpoint completes. So no version is based on rows that a crash rolls back. After a
+//! crash the restored blob is published again, and the registry ignores the duplicate.
 
 use crate::connector::Published;
 use crate::error::{Code, Context, Error, Result};
@@ -18,10 +18,10 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-/// While this many versions wait for their checkpoints or for the registry, the learner makes no other.
+/// The learner creates no new version while this many wait for their checkpoint or for the registry.
 const STAGED_MAX: usize = 1;
 
-/// The pause before a registry that is away is asked again.
+/// The retry interval while the registry is unreachable.
 const AGAIN: Duration = Duration::from_secs(2);
 
 #[derive(Clone, PartialEq, Message)]
@@ -34,10 +34,10 @@ struct Staged {
     file: bytes::Bytes,
 }
 
-/// The blob, after its first byte.
+/// The publisher's checkpoint state, stored after the blob's version byte.
 #[derive(Clone, PartialEq, Message)]
 struct Blob {
-    /// The oldest first.
+    /// The staged model versions, oldest first.
     #[prost(message, repeated, tag = "1")]
     staged: Vec<Staged>,
 }
@@ -45,11 +45,11 @@ struct Blob {
 pub struct Publisher {
     registry: Registry,
     publish: Publish,
-    /// The job's name, and job and operator by their ids.
+    /// The origin recorded with each version: the job's name, and the job and operator ids.
     by: (String, String),
     runtime: Handle,
     server: std::sync::Arc<Reporter>,
-    /// Made since the last barrier.
+    /// The version created since the last barrier, if any.
     made: Option<Staged>,
     waiting: Blob,
     /// Versions up to this epoch are to be published.
@@ -59,10 +59,10 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// The blob of a learner without staged versions: the number of its form.
+    /// The blob of a learner without staged versions: only the format version.
     pub const NOTHING: [u8; 1] = [1];
 
-    /// To be called within the worker's runtime. `server` hears of a registry that is away.
+    /// Must be called within the worker's runtime. An unreachable registry is reported to `server`.
     pub fn new(
         registry: Registry,
         publish: &Publish,
@@ -86,7 +86,7 @@ impl Publisher {
         self.waiting.staged.len() < STAGED_MAX
     }
 
-    /// A version for the next barrier, in the place of one that was made since the last.
+    /// Adds a version to stage at the next barrier, replacing any other added since the last barrier.
     pub fn add(&mut self, plan: &plan::Learn, file: Vec<u8>, made: Made, why: &str, now_ms: i64) {
         let metrics = [("rows", Some(made.rows as f64)), ("loss", made.loss)];
         let (inputs, outputs) = (plan.args.len(), plan.learner.graph_outputs().join("`, `"));
@@ -105,7 +105,7 @@ impl Publisher {
         self.made = Some(Staged { epoch: 0, version, file: file.into() });
     }
 
-    /// The restored checkpoint is complete, so its versions are published at once.
+    /// Restores the staged versions and publishes them at once, because the restored checkpoint is complete.
     pub fn restore(&mut self, blobs: &[Vec<u8>]) -> Result<()> {
         for blob in blobs {
             let message = blob.strip_prefix(&Publisher::NOTHING);
@@ -127,7 +127,8 @@ impl Publisher {
                 let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
                 match registry.publish(version.clone(), file.clone(), &publish, now.as_millis() as u64).await {
                     Err(error) if error.code == Code::Unavailable => {
-                        server.meets(ObstacleKind::Server, format!("the registry takes no version: {error}"));
+                        server
+                            .meets(ObstacleKind::Server, format!("the registry does not accept the version: {error}"));
                         tokio::time::sleep(AGAIN).await;
                     }
                     stored => {

@@ -1,4 +1,4 @@
-//! A batch as a learner takes it, row by row, and the learner's predictions as columns.
+//! Converts a batch to a learner's row-wise input, and the learner's predictions back to columns.
 
 use crate::error::Result;
 use crate::learn::{labels, winner};
@@ -10,24 +10,24 @@ use ef_proto::plan::{self, Learner};
 
 #[derive(Clone, Copy)]
 pub enum Label {
-    /// The position of the class, or the number.
+    /// The class index, or the regression target.
     Known(f64),
     Missing,
-    /// None of the classes, or a number that is not finite.
+    /// An unknown class, or a number that is not finite.
     Unusable,
 }
 
 pub struct Rows {
     pub inputs: usize,
-    /// One row after the other.
+    /// The input values in row-major order.
     pub values: Vec<f64>,
     /// Whether all inputs of the row are finite numbers.
     pub is_whole: Vec<bool>,
-    /// Rows with an input that is NaN or infinite, or too large for the f32 of a published model.
+    /// The number of rows with an input that is NaN, infinite, or too large for the `f32` of a published model.
     pub not_finite: u64,
     labels: Vec<Label>,
     width: usize,
-    /// `width` values for each row.
+    /// The predictions, `width` values per row.
     pub scores: Vec<f64>,
     pub is_scored: Vec<bool>,
 }
@@ -60,7 +60,7 @@ impl Rows {
         Ok(Rows { inputs, values, is_whole, not_finite, labels, width, scores, is_scored })
     }
 
-    /// Inputs and label of a row, and the place of its prediction. None: an input is missing.
+    /// Returns a row's inputs and label, and the output slots for its prediction. None if an input is missing.
     #[inline]
     pub fn get(&mut self, at: usize) -> Option<(&[f64], Label, &mut [f64], &mut bool)> {
         let (row, scores) =
@@ -68,7 +68,7 @@ impl Rows {
         self.is_whole[at].then_some((row, self.labels[at], scores, &mut self.is_scored[at]))
     }
 
-    /// The declared outputs, bound as those of the published graph are.
+    /// Builds the declared output columns, with the same bindings as the published graph.
     pub fn outputs(self, plan: &plan::Learn) -> Result<Vec<ArrayRef>> {
         let (rows, mut tensors) = (self.is_scored.len(), Vec::new());
         if !plan.learner.classes.is_empty() {

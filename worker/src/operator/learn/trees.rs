@@ -1,5 +1,5 @@
-//! Boosted trees in `ML_LEARN`. A thread fits them to the window as it was at one barrier, and they predict from a later barrier
-//! on. A fit that a crash interrupts is still due after the restart.
+//! Boosted trees in `ML_LEARN`. A background thread fits them to the training window as of one barrier, and they are
+//! used from a later barrier on. A fit interrupted by a crash is still due after the restart.
 
 use super::Learned;
 use super::rows::Rows;
@@ -10,13 +10,13 @@ use ef_proto::plan::Learner;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-/// The file of new trees. None: the old ones stay.
+/// The ONNX file of the newly fitted trees. None if the old trees are kept.
 type Fitted = Option<Vec<u8>>;
 
 pub struct Trees {
     learner: Learner,
     inputs: usize,
-    /// The trees of the state's file, once a batch has needed them.
+    /// The current trees, loaded lazily from the file in the state.
     runner: Option<Arc<Runner>>,
     fitting: Option<JoinHandle<Result<Fitted>>>,
 }
@@ -36,7 +36,7 @@ impl Trees {
         Ok(self.runner.clone())
     }
 
-    /// Predicts all rows, if there are trees yet.
+    /// Predicts all rows, if trees have been fitted yet.
     pub fn predict(&mut self, file: &[u8], rows: &mut Rows) -> Result<()> {
         if let Some(runner) = self.runner(file)? {
             rows.scores =
@@ -46,10 +46,10 @@ impl Trees {
         Ok(())
     }
 
-    /// Starts a fit that is due, and returns the result of one that has ended. The last fit is waited for, and has all rows.
+    /// Starts a fit if one is due, and returns the result of a finished fit. The last fit covers all rows and is awaited.
     pub fn fit(&mut self, model: &Learned, is_due: bool, is_last: bool) -> Result<Option<Fitted>> {
         if is_due && (self.fitting.is_none() || is_last) {
-            // One fit at a time takes memory. An earlier result is not needed.
+            // Wait for the previous fit, so that only one uses memory at a time. Its result is not needed.
             drop(self.fitting.take().map(JoinHandle::join));
             let (learner, inputs, old) = (self.learner.clone(), self.inputs, self.runner(&model.trees)?);
             let rows = model.window.as_ref().map(|window| window.ordered()).unwrap_or_default();

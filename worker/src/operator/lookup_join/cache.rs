@@ -1,17 +1,17 @@
-//! Answers by key: the least recently used go first, when there are too many rows or bytes; the old ones count as gone.
-//! Flink's partial cache. Time comes in with each call.
+//! An LRU cache of lookup results by key, like Flink's partial cache. It is bounded in rows and bytes, and entries can
+//! expire. The caller passes in the current time.
 //!
-//! A hit costs one hash and moves four numbers; nothing is allocated for it.
+//! A hit costs one hash and four link updates, and allocates nothing.
 
 use ef_proto::connector::lookup::LookupCache;
 use foldhash::fast::RandomState;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The rows of one key, each in Arrow's row format; none: there is no such row.
+/// The lookup result for one key, each row in Arrow's row format. Empty if the table has no such row.
 pub type Rows = Arc<[Box<[u8]>]>;
 
-/// What an entry costs beside its key and rows: its slot, its place in the map, the boxes.
+/// The estimated memory per entry in addition to its key and rows: its slot, map entry and boxes.
 const ENTRY_BYTES: usize = 160;
 const ROW_BYTES: usize = 32;
 
@@ -22,7 +22,7 @@ pub struct Cache {
     places: HashMap<Arc<[u8]>, u32, RandomState>,
     slots: Vec<Slot>,
     free: Vec<u32>,
-    /// Most and least recently used.
+    /// The most and the least recently used slot.
     first: u32,
     last: u32,
     rows: u64,
@@ -34,7 +34,7 @@ struct Slot {
     rows: Rows,
     written_ms: i64,
     used_ms: i64,
-    /// Used more recently, and less.
+    /// The neighbours in the LRU list: the more and the less recently used slot.
     before: u32,
     behind: u32,
 }
@@ -53,7 +53,7 @@ impl Cache {
         }
     }
 
-    /// The answer that is kept for this key.
+    /// Returns the cached result for this key, unless it has expired.
     pub fn get(&mut self, key: &[u8], now_ms: i64) -> Option<Rows> {
         let at = *self.places.get(key)?;
         let slot = &mut self.slots[at as usize];
@@ -71,7 +71,7 @@ impl Cache {
         Some(rows)
     }
 
-    /// Keeps an answer in the place of an older one; what is larger than the whole cache is not kept.
+    /// Caches a result, replacing an older one for the key. A result larger than the whole cache is not stored.
     pub fn put(&mut self, key: &[u8], rows: Rows, now_ms: i64) {
         if let Some(at) = self.places.get(key) {
             self.remove(*at);
@@ -128,7 +128,7 @@ impl Cache {
         }
     }
 
-    /// As the most recently used.
+    /// Links the slot as the most recently used.
     fn link(&mut self, at: u32) {
         let first = std::mem::replace(&mut self.first, at);
         let slot = &mut self.slots[at as usize];
@@ -140,7 +140,7 @@ impl Cache {
     }
 }
 
-/// Rows for `max-rows`: that there is none is an entry too.
+/// The number of rows that count towards `max-rows`; an empty result counts as one.
 fn count(rows: &Rows) -> u64 {
     rows.len().max(1) as u64
 }
@@ -169,7 +169,7 @@ mod tests {
         }
     }
 
-    /// By definition: a list, most recently used first.
+    /// A naive reference cache: a list with the most recently used entry first.
     struct Naive {
         limits: LookupCache,
         entries: Vec<(Vec<u8>, Rows, i64, i64)>,
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_those_of_a_list_in_order_of_use() {
+    fn cache_matches_a_naive_lru_list() {
         for seed in 0..300 {
             let rng = &mut SmallRng::seed_from_u64(seed);
             let some = |rng: &mut SmallRng, max: u64| rng.random_bool(0.5).then(|| rng.random_range(1..max));
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_asked_for_again_when_it_is_old() {
+    fn expired_entry_is_a_miss() {
         let mut cache = Cache::new(&LookupCache { expire_after_write_ms: Some(10), ..limits() });
         cache.put(b"k", rows(&[1]), 0);
         assert!(cache.get(b"k", 9).is_some());
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn that_there_is_no_row_is_kept_only_if_wanted() {
+    fn missing_keys_are_cached_only_if_configured() {
         for missing_keys in [false, true] {
             let mut cache = Cache::new(&LookupCache { missing_keys, ..limits() });
             cache.put(b"k", rows(&[]), 0);
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_of_what_has_gone_are_used_again() {
+    fn slots_of_evicted_entries_are_reused() {
         let mut cache = Cache::new(&LookupCache { rows_max: Some(8), ..limits() });
         for key in 0..10_000u32 {
             cache.put(&key.to_be_bytes(), rows(&[4]), 0);

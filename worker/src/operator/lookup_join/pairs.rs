@@ -1,5 +1,5 @@
-//! The rows of one batch with the rows of their keys: pairs, the residual condition, and for LEFT joins the rows that
-//! match nothing, all in the order of the batch.
+//! Joins a batch with its lookup results, in batch order: builds the pairs, applies the residual condition, and adds
+//! the unmatched rows for a LEFT join.
 
 use super::cache::Rows;
 use crate::error::{Context, Result};
@@ -16,35 +16,35 @@ use std::sync::Arc;
 
 use super::NO_KEY;
 
-/// Where a column of the table comes from.
+/// The source of a lookup table's column in the output.
 #[derive(Clone, Copy)]
 enum Origin {
-    /// It is the n-th key column: the answer need not repeat it.
+    /// The n-th key column, which the response need not repeat.
     Key(usize),
-    /// The n-th column of the answers.
+    /// The n-th column of the response.
     Value(usize),
 }
 
 pub struct Pairs {
     outer: bool,
     right: Vec<Origin>,
-    /// None: all columns of the table are of the key, and an answer says only whether there is a row.
+    /// Encodes the non-key columns. None if the table has only key columns, so that a response only shows whether a row exists.
     values: Option<RowConverter>,
     filter: Option<Program>,
     schema: SchemaRef,
-    /// With all columns nullable, for the filter.
+    /// The output schema with all columns nullable, for the filter.
     pair: SchemaRef,
 }
 
-/// The columns that pairs are made of.
+/// The columns from which the joined rows are built.
 struct Sides<'a> {
     batch: &'a RecordBatch,
     keys: &'a [ArrayRef],
-    /// Of all found rows.
+    /// The non-key columns of all rows found.
     values: &'a [ArrayRef],
 }
 
-/// A row of the batch and one of the found ones; None: NULLs.
+/// The indexes of a batch row and a matching table row; None means NULL padding.
 type Pair = (u32, Option<u32>);
 
 impl Pairs {
@@ -68,15 +68,15 @@ impl Pairs {
         Ok(Pairs { outer, right, values: converter, filter, schema, pair: Arc::new(ArrowSchema::new(fields)) })
     }
 
-    /// The rows of an answer, as they are kept.
+    /// Encodes the rows of a response in the form in which they are cached.
     pub fn encode(&self, rows: &RecordBatch) -> Result<Vec<Box<[u8]>>> {
         let Some(converter) = &self.values else { return Ok(vec![Box::default(); rows.num_rows()]) };
         let encoded = converter.convert_columns(rows.columns()).internal(|| "keeping answers of a lookup".into())?;
         Ok(encoded.iter().map(|row| row.data().into()).collect())
     }
 
-    /// Emits the join of a batch. `keys`: the key columns of its rows; `key_of`: each row's key among the distinct
-    /// ones; `answers`: of those.
+    /// Emits the join result of a batch. `keys` are its key columns, `key_of` maps each row to its distinct key, and
+    /// `answers` holds the result for each distinct key.
     pub fn join(
         &mut self,
         batch: &RecordBatch,
@@ -107,7 +107,7 @@ impl Pairs {
                 pairs.push((row as u32, None));
             }
             pairs.extend((0..matches).map(|n| (row as u32, Some(first[*key as usize] + n))));
-            // Only behind all pairs of a row: whether it matches anything is known then.
+            // Flush only after all pairs of a row, because only then is it known whether the row has a match.
             if pairs.len() >= BATCH_ROWS {
                 self.emit(&sides, &mut pairs, scope)?;
             }
@@ -125,7 +125,7 @@ impl Pairs {
         Ok(())
     }
 
-    /// Leaves out the pairs that the condition refuses; a row of which none is left matches nothing.
+    /// Removes the pairs that fail the residual condition. A row with no pair left counts as unmatched.
     fn restrict(&mut self, sides: &Sides<'_>, pairs: &mut Vec<Pair>, now_ms: i64) -> Result<()> {
         if self.filter.is_none() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Lookup joins against their definition, over random batches and a table that answers late and out of order.
+//! Compares the lookup join with a naive join, using random batches and a table that responds late and out of order.
 
 use super::*;
 use crate::operator::testing::{Value, World, batch_of, input, random_row, rows_of, same_rows, value};
@@ -17,7 +17,7 @@ use std::sync::Mutex;
 /// Rows (name, n) by key.
 type Table = BTreeMap<String, Vec<Vec<Value>>>;
 
-/// What the operator has asked so far.
+/// Counts the operator's requests so far.
 #[derive(Default)]
 struct Seen {
     keys: usize,
@@ -30,9 +30,9 @@ struct Fake {
     open: Vec<(u64, RecordBatch)>,
     rng: SmallRng,
     seen: Arc<Mutex<Seen>>,
-    /// One of so many polls has an answer. None: none ever has.
+    /// One in this many polls returns a response. None: no poll does.
     late: Option<u32>,
-    /// Fails with this request.
+    /// The request at which the lookup fails.
     fails_at: Option<u64>,
     polls: usize,
     left: Option<Arc<AtomicBool>>,
@@ -180,7 +180,7 @@ fn random_table(rng: &mut SmallRng, two_keys: bool) -> Table {
     table
 }
 
-/// The join by its definition.
+/// A naive reference join of one row.
 fn naive(spec: &plan::LookupJoin, table: &Table, row: &[Value]) -> Vec<Vec<Value>> {
     let key: Vec<Value> = if spec.keys.len() == 2 { row[..2].to_vec() } else { row[..1].to_vec() };
     let none = vec![];
@@ -209,7 +209,7 @@ fn cache(rows_max: Option<u64>) -> LookupCache {
 }
 
 #[test]
-fn rows_come_in_order_with_their_matches_and_nothing_overtakes_them() {
+fn rows_keep_their_order_and_nothing_overtakes_them() {
     for seed in 0..300 {
         let rng = &mut SmallRng::seed_from_u64(seed);
         let kind = if rng.random_bool(0.5) { JoinKind::Left } else { JoinKind::Inner };
@@ -248,7 +248,7 @@ fn rows_come_in_order_with_their_matches_and_nothing_overtakes_them() {
 }
 
 #[test]
-fn matches_beyond_a_batch_leave_in_batches() {
+fn many_matches_are_emitted_in_several_batches() {
     let spec = spec(JoinKind::Left, false, true, None);
     let many: Vec<Vec<Value>> =
         (0..10_000).map(|n| vec![Value::Text("x".into()), Value::Int(if n % 2 == 0 { -10 } else { 10 })]).collect();
@@ -266,7 +266,7 @@ fn matches_beyond_a_batch_leave_in_batches() {
 }
 
 #[test]
-fn what_the_cache_knows_is_not_asked_for_again_until_it_is_old() {
+fn cached_keys_are_not_requested_until_they_expire() {
     let spec = spec(JoinKind::Inner, false, false, Some(cache(None)));
     let table = Table::from([(format!("{:?}", [Value::Int(1)]), vec![vec![Value::Text("x".into()), Value::Int(1)]])]);
     let (mut operator, seen) = join(&spec, &table, 1, Some(1));
@@ -285,7 +285,7 @@ fn what_the_cache_knows_is_not_asked_for_again_until_it_is_old() {
 }
 
 #[test]
-fn at_most_so_many_batches_wait_and_the_next_is_held_back() {
+fn pending_batches_are_limited() {
     let spec = spec(JoinKind::Inner, false, false, None);
     let (mut operator, seen) = join(&spec, &Table::new(), 7, Some(40));
     let mut world = World::new(Kind::Memory);
@@ -320,7 +320,7 @@ fn a_lookup_that_fails_fails_the_operator_with_its_reason() {
 }
 
 #[test]
-fn waiting_for_an_answer_ends_when_the_task_is_told_to_leave() {
+fn cancel_ends_the_wait_for_a_response() {
     let spec = spec(JoinKind::Left, false, false, None);
     let (mut fake, _) = fake(&spec, &Table::new(), 3, None);
     let left = Arc::new(AtomicBool::new(false));

@@ -1,6 +1,6 @@
-//! OVER windows by an order that is no time, as `SUM(v) OVER (PARTITION BY k ORDER BY v)`: each row with what the rows up
-//! to its place come to. Any later row may change that, so all rows of a key stay, and the output is a changelog: of each
-//! input batch only what is different after it leaves.
+//! OVER windows ordered by a non-time column, such as `SUM(v) OVER (PARTITION BY k ORDER BY v)`. Any later row may
+//! change earlier results, so all rows of a key are retained and the output is a changelog: after each input batch,
+//! only the changed results are emitted.
 
 use super::frames::FrameState;
 use crate::error::{Context, Result};
@@ -18,14 +18,14 @@ use ef_proto::plan::{self, FrameUnit};
 use ef_proto::schema::{RowKind, Schema};
 use std::collections::BTreeMap;
 
-/// Bytes that a row takes beside its own.
+/// The estimated memory per row in addition to its data.
 const OVERHEAD: usize = 48;
 
 struct Held {
-    /// Its place in the order.
+    /// The row's encoded sort key.
     order: Box<[u8]>,
     row: Box<[u8]>,
-    /// What those below know; None: they do not know the row.
+    /// The result last emitted downstream; None if the row has not been emitted yet.
     result: Option<Box<[u8]>>,
 }
 
@@ -35,7 +35,7 @@ impl Held {
     }
 }
 
-/// The rows of a key in order; equal ones as they came.
+/// A key's rows in sort order; rows that compare equal are in arrival order.
 #[derive(Default)]
 struct Sorted {
     rows: Vec<Held>,
@@ -88,7 +88,7 @@ impl Sorted {
         self.rows.insert(place, held);
     }
 
-    /// None: there is no such row, or no more.
+    /// Removes and returns a row. None if it is not in the state.
     fn remove(&mut self, order: &[u8], row: &[u8]) -> Option<Held> {
         let (from, to) = (
             self.rows.partition_point(|held| *held.order < *order),
@@ -101,7 +101,7 @@ impl Sorted {
     }
 }
 
-/// A row with its result.
+/// An output change: a row with its OVER result.
 struct Change {
     kind: RowKind,
     row: Box<[u8]>,
@@ -120,7 +120,7 @@ pub struct ByValue {
 
 impl ByValue {
     pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<ByValue> {
-        let cannot = || "rows with these columns cannot be kept".to_string();
+        let cannot = || "rows with these columns cannot be stored".to_string();
         let width = input.len() - usize::from(plan.retracting);
         let mut frames = FrameState::of(&plan.calls, false)?;
         frames.iter_mut().for_each(|frame| frame.resize(1));
@@ -135,7 +135,7 @@ impl ByValue {
         })
     }
 
-    /// The results of all rows of a key, in the row format.
+    /// Computes the results of all rows of a key, in Arrow's row format.
     fn compute(&mut self, id: u32) -> Result<Vec<Box<[u8]>>> {
         let held = &self.sorted.entry(id).rows;
         if held.is_empty() {
@@ -148,7 +148,7 @@ impl ByValue {
             let mut parts: Vec<Vec<ArrayRef>> = vec![Vec::with_capacity(held.len()); frame.calls.len()];
             let mut from = 0;
             while from < held.len() {
-                // Rows of one place have one result, unless they are counted one by one.
+                // In a RANGE frame, peers (rows with equal sort keys) share one result.
                 let peers = |next: &Held| frame.unit() == FrameUnit::Range && next.order == held[from].order;
                 let to = from + 1 + held[from + 1..].iter().take_while(|next| peers(next)).count();
                 let rows: Vec<ArrayRef> = columns.iter().map(|column| column.slice(from, to - from)).collect();
@@ -194,7 +194,7 @@ impl Operator for ByValue {
         let by: Vec<ArrayRef> = self.plan.order.iter().map(|order| batch.column(order.column).clone()).collect();
         let orders = self.orders.encode(&by, "encoding an order")?;
         let rows = self.rows.encode(batch.columns(), "encoding rows")?;
-        // By key the rows that have gone, of those that are known below.
+        // The touched keys, each with the rows that this batch removed.
         let mut touched: BTreeMap<u32, Vec<Held>> = BTreeMap::new();
         for (at, id) in ids.into_iter().enumerate() {
             let (order, row) = (orders.row(at), rows.row(at));

@@ -1,4 +1,4 @@
-//! How rows leave an OVER window: those that event time has reached, with what the rows before them come to.
+//! Fires an OVER window: emits the rows that event time has reached, each with its aggregates.
 
 use super::Over;
 use super::frames::{FrameState, Step};
@@ -14,12 +14,12 @@ use ef_proto::plan;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Over {
-    /// Rows up to this time leave, with their results.
+    /// Emits the rows up to this time with their results.
     pub(super) fn fire(&mut self, until_ms: i64, scope: &mut Scope<'_>) -> Result<()> {
         let due = &mut self.state.values.due;
         let later = if until_ms == i64::MAX { BTreeMap::new() } else { due.split_off(&(until_ms + 1)) };
         let fired: BTreeSet<u32> = std::mem::replace(due, later).into_values().flatten().collect();
-        // Keys together, but not so many that their rows would need much memory.
+        // Process several keys together, but limit their rows to bound memory.
         let mut some = Vec::new();
         let mut rows = 0;
         for id in fired {
@@ -38,7 +38,7 @@ impl Over {
 
     fn fire_some(&mut self, ids: &[u32], until_ms: i64, scope: &mut Scope<'_>) -> Result<()> {
         let groups = &mut self.state.values;
-        // The rows that leave, key by key.
+        // The rows to emit, grouped by key.
         let mut leaving: Vec<(i64, Place)> = Vec::new();
         for id in ids {
             let group = &groups.list[*id as usize];
@@ -80,7 +80,7 @@ impl Over {
 }
 
 impl Groups {
-    /// The value of the row so many before each one.
+    /// Computes LAG: for each row, the value `lag.offset` rows earlier.
     fn lag(&self, places: &[Place], lag: &plan::Lag) -> Result<ArrayRef> {
         let source = |place: &Place| place.1.checked_sub(lag.offset as usize).map(|at| (place.0, at));
         let values = self.decode(places.iter().filter_map(source))?.swap_remove(lag.column);
@@ -88,14 +88,14 @@ impl Groups {
         let Some(column) = lag.default.filter(|_| at.null_count() > 0) else {
             return take(&values, &at, None).internal(|| "values of LAG".into());
         };
-        // Behind the values stand the defaults.
+        // Append the defaults after the values.
         let defaults = self.decode(places.iter().copied())?.swap_remove(column);
         let all = concat(&[&values, &defaults]).internal(|| "values of LAG".into())?;
         let at = at.iter().enumerate().map(|(row, at)| at.unwrap_or((values.len() + row) as u32));
         take(&all, &UInt32Array::from_iter_values(at), None).internal(|| "values of LAG".into())
     }
 
-    /// For each key what comes into a frame and goes from it, row by row.
+    /// Returns, for each key and row, which rows enter and exit the frame.
     fn steps(&self, frame: &mut FrameState, ids: &[u32], until_ms: i64) -> Vec<Step> {
         let (mut steps, mut before) = (Vec::new(), 0);
         for id in ids {
@@ -107,8 +107,8 @@ impl Groups {
         steps
     }
 
-    /// The n-th steps of all keys together: they do not touch each other. `columns` are the rows that leave, in the order of
-    /// time; `order` has their numbers among those that leave, key by key.
+    /// Computes a frame's results, applying the n-th steps of all keys together because they are independent. `columns`
+    /// are the rows to emit in time order; `order` holds their indexes in the list that is grouped by key.
     fn aggregate(
         &self,
         frame: &mut FrameState,
@@ -121,7 +121,7 @@ impl Groups {
         let mut position = vec![0; order.len()];
         order.iter().zip(0..).for_each(|(number, at)| position[*number as usize] = at);
         steps.sort_by_key(|step| step.number);
-        // Rows that have left before are not among the columns: they stand behind them.
+        // Previously emitted rows are not in `columns`, so they are appended after them.
         let (mut groups, mut signs, mut rows, mut earlier) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for step in &steps {
             for (row, sign) in step.changes() {
@@ -140,7 +140,7 @@ impl Groups {
             changes[*column] = take(&all, &rows, None).internal(merged)?;
         }
         let (mut from, mut finished) = (0, Vec::new());
-        // Where the result of each row is.
+        // The index of each row's result.
         let (mut found, mut count) = (vec![0; order.len()], 0);
         for wave in steps.chunk_by(|a, b| a.number == b.number) {
             let to = from + wave.iter().map(|step| step.changes().count()).sum::<usize>();
@@ -164,7 +164,7 @@ impl Groups {
         Ok(())
     }
 
-    /// Forgets rows that no window will need again. `lag`: how many rows before the next one a LAG needs.
+    /// Drops the rows that no frame needs any more. `lag` is the number of preceding rows that LAG needs.
     fn trim(&mut self, id: u32, until_ms: i64, lag: usize) {
         let group = &mut self.list[id as usize];
         let left = group.end(until_ms);

@@ -1,6 +1,6 @@
-//! When an OVER window forgets a key: at once if nothing is computed and its rows are only put in order, and where all frames
-//! reach back for a time, when event time has passed its last row by half as much again. So late rows meet what they meet in
-//! Flink.
+//! Decides when an OVER window removes a key: at once if it only sorts rows, and, if all frames are bounded by time,
+//! when event time has passed the key's last row by 1.5 times the longest frame. Late rows thus see the same state as
+//! in Flink.
 
 use super::Over;
 use super::stored::Groups;
@@ -9,9 +9,9 @@ use ef_proto::plan::{FrameUnit, OverCall};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Forget {
     Never,
-    /// When none of its rows waits.
+    /// As soon as the key has no buffered rows.
     AtOnce,
-    /// So many milliseconds after its last row.
+    /// This many milliseconds after the key's last row.
     After(i64),
 }
 
@@ -29,7 +29,7 @@ impl Forget {
         }
     }
 
-    /// Whether a key goes without rows that wait, whose last row has this time.
+    /// Whether a key without buffered rows, whose last row has time `last_ms`, can be removed.
     pub fn has_passed(self, last_ms: Option<i64>, reached: i64) -> bool {
         match self {
             Forget::Never => false,
@@ -40,7 +40,7 @@ impl Forget {
 }
 
 impl Groups {
-    /// If no row of this key waits, notes when the key can go.
+    /// Schedules the key's removal if it has no buffered rows.
     pub fn rest(&mut self, slot: u32) {
         let group = &mut self.list[slot as usize];
         if let (Forget::After(ms), Some(last_ms)) = (self.forget, group.last_ms())
@@ -55,7 +55,7 @@ impl Groups {
 }
 
 impl Over {
-    /// Keys go whose time has come.
+    /// Removes the keys whose retention time has passed.
     pub(super) fn forget(&mut self) {
         let groups = &mut self.state.values;
         let mut gone = Vec::new();
@@ -65,7 +65,7 @@ impl Over {
             let (goes_ms, slots) = first.remove_entry();
             for slot in slots {
                 let group = &mut groups.list[slot as usize];
-                // Another key may have this slot by now.
+                // The slot may have been reused by another key since.
                 if group.goes_ms.take_if(|at| *at == goes_ms).is_none() || !group.rests() {
                     continue;
                 }

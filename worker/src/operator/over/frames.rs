@@ -1,5 +1,5 @@
-//! Which rows the aggregates of an OVER window are made of: those of one frame together. A frame with a beginning takes rows back
-//! when they go; one without only ever adds.
+//! The frames of an OVER window. Aggregates with the same frame are computed together. A bounded frame retracts rows as
+//! they exit it; an unbounded frame only adds rows.
 
 use super::damaged;
 use crate::error::Result;
@@ -14,47 +14,47 @@ use std::ops::Range;
 
 pub struct FrameState {
     frame: Frame,
-    /// Positions among the calls of the plan.
+    /// The indexes of this frame's calls among the plan's calls.
     pub calls: Vec<usize>,
-    /// What the aggregates read of a row.
+    /// The input columns that the aggregates read.
     pub columns: Vec<usize>,
     accumulators: Accumulators,
-    /// What is added and taken back leaves its rounding.
+    /// Whether floating-point sums are involved, where adding and retracting a value leaves a rounding error.
     is_float: bool,
-    /// By group: the first row that is within.
+    /// For each key, the first row inside the frame.
     first: Vec<usize>,
-    /// Numbers the rows that have come, so that values that are kept in their order can be restored in it.
+    /// The next arrival sequence number, so that order-dependent values can be restored in order.
     arrived: u64,
 }
 
-/// What changes in a frame from one row to the next, or to the next rows of equal time.
+/// The change of an OVER frame from one row to the next, or to the next group of rows with equal times.
 pub struct Step {
     pub group: u32,
-    /// Steps of one key follow each other.
+    /// The position of this step among its key's steps, which must be applied in order.
     pub number: u32,
     pub adds: Range<usize>,
     gone: Range<usize>,
-    /// The first row of the key that leaves now, and how many rows of other keys leave before it.
+    /// The index of the key's first row being emitted, and the number of rows of other keys that precede it.
     pub left: usize,
     before: usize,
 }
 
 impl Step {
-    /// Rows of the key, and whether each comes (1) or goes (-1).
+    /// The indexes of the key's rows that enter (1) or exit (-1) the frame.
     pub fn changes(&self) -> impl Iterator<Item = (usize, i8)> {
         let gone = self.gone.clone().map(|row| (row, -1));
         self.adds.clone().map(|row| (row, 1)).chain(gone)
     }
 
-    /// The number of a row among all that leave now, key by key. None: it has left before.
+    /// A row's index among all rows being emitted, grouped by key. None if it was emitted earlier.
     pub fn leaving(&self, row: usize) -> Option<usize> {
         Some(self.before + row.checked_sub(self.left)?)
     }
 }
 
 impl FrameState {
-    /// `row_by_row`: by processing time a row has none beside it. As in Flink its result is there before the next row is
-    /// looked at.
+    /// Groups the calls by frame. `row_by_row` is set for processing time, where rows have no peers: as in Flink, each
+    /// result is computed before the next row is processed.
     pub fn of(calls: &[OverCall], row_by_row: bool) -> Result<Vec<FrameState>> {
         let mut frames: Vec<(Frame, Vec<usize>, Vec<Aggregate>)> = Vec::new();
         for (number, call) in calls.iter().enumerate() {
@@ -89,7 +89,7 @@ impl FrameState {
         }
     }
 
-    /// Adds the steps of a key for these rows, which leave behind `before` rows of other keys.
+    /// Appends a key's steps for these rows, which are preceded by `before` rows of other keys.
     pub fn steps(
         &mut self,
         group: u32,
@@ -128,23 +128,24 @@ impl FrameState {
         self.accumulators.update(groups, columns, signs, first, Selection::All(groups.len()))
     }
 
-    /// A column for each call.
+    /// Returns one result column per call.
     pub fn finish(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
         self.accumulators.finish(groups)
     }
 
-    /// The first row that is still needed. None: none is.
+    /// The key's first row that the frame still needs. None for an unbounded frame, which needs no rows.
     pub fn first(&self, group: u32) -> Option<usize> {
         self.frame.preceding.map(|_| self.first[group as usize])
     }
 
-    /// The first rows of the key have gone.
+    /// Adjusts the frame start after the key's first `rows` rows were dropped.
     pub fn forget(&mut self, group: u32, rows: usize) {
         let first = &mut self.first[group as usize];
         *first = first.saturating_sub(rows);
     }
 
-    /// Where the frame stands behind the last of the rows that have left, by their times. Returns the first row that is within.
+    /// Positions the frame at the last emitted row, given the `times` of the emitted rows. Returns the first row inside
+    /// the frame.
     pub fn begin(&mut self, group: u32, times: &[i64]) -> usize {
         let first = match (self.frame.unit, self.frame.preceding, times.last()) {
             (_, None, _) | (_, _, None) => times.len(),
@@ -158,7 +159,7 @@ impl FrameState {
         first
     }
 
-    /// Adds the rows that are within: of the last `count` that have left, whose columns these are.
+    /// Rebuilds the accumulators from the rows inside the frame. `columns` hold the last `count` emitted rows.
     pub fn refill(&mut self, group: u32, columns: &[ArrayRef], count: usize, left: usize) -> Result<()> {
         if self.frame.preceding.is_none() {
             return Ok(());
@@ -168,12 +169,13 @@ impl FrameState {
         self.update(&vec![group; rows], &columns, &vec![1; rows])
     }
 
-    /// It has a beginning, and made of its rows again it could differ in the last digits.
+    /// Whether the frame is bounded and uses floats, so that rebuilding it from its rows could change the last digits.
     pub fn rounds(&self) -> bool {
         self.frame.preceding.is_some() && self.is_float
     }
 
-    /// The sums of a frame without a beginning, whose rows are not kept, and with `all` those of one that rounds.
+    /// Encodes the accumulators of an unbounded frame, whose rows are not retained, and with `all` also those of a
+    /// frame that rounds.
     pub fn put(&self, group: u32, all: bool, out: &mut Vec<u8>) {
         if self.frame.preceding.is_some() && !all {
             return;
@@ -187,7 +189,7 @@ impl FrameState {
         out[at..at + 4].copy_from_slice(&length.to_le_bytes());
     }
 
-    /// Whether there were any.
+    /// Loads the accumulators that `put` wrote, and returns whether there were any.
     pub fn load(&mut self, group: u32, all: bool, value: &mut &[u8]) -> Result<bool> {
         let sums = self.take(all, value)?.filter(|sums| !sums.is_empty());
         if let Some(mut sums) = sums {
@@ -197,7 +199,7 @@ impl FrameState {
         Ok(sums.is_some())
     }
 
-    /// Passes over what [`FrameState::put`] has written.
+    /// Skips the bytes that [`FrameState::put`] wrote.
     pub fn skip(&self, all: bool, value: &mut &[u8]) -> Result<()> {
         self.take(all, value).map(drop)
     }

@@ -1,7 +1,8 @@
-//! What an OVER window keeps of each key: the rows that wait or that a window still needs, and sums.
+//! An OVER window's state for each key: the buffered rows, the rows that a frame still needs, and the accumulators.
 //!
-//! In the store: last change i64, how many of the rows have left u32 (its highest bit: [`SUMS`]), for frames their accumulators
-//! behind their length u32, then for each row its time i64, length u32 and bytes in Arrow's row format.
+//! Stored value: last change (i64), the number of emitted rows (u32, with the flag [`SUMS`] in its highest bit), the
+//! frames' accumulators with a u32 length prefix, then for each row its time (i64), length (u32) and bytes in Arrow's
+//! row format.
 
 use super::damaged;
 use super::forget::Forget;
@@ -16,11 +17,11 @@ use bytes::Buf;
 use ef_proto::plan::{self, OverCall, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The value has the accumulators of frames with a beginning, too. Without it there are only those of frames without one, and the
-/// others are made of the rows again, whose rounding then differs.
+/// Flag: the value also holds the accumulators of bounded frames. Without it only those of unbounded frames are stored,
+/// and the others are rebuilt from the rows, which can round differently.
 const SUMS: u32 = 1 << 31;
 
-/// Bytes that a row takes beside its own.
+/// The estimated memory per row in addition to its data.
 const OVERHEAD: usize = 40;
 
 pub struct Held {
@@ -36,21 +37,21 @@ impl Held {
 
 #[derive(Default)]
 pub struct Group {
-    /// In the order of time; equal ones as they came.
+    /// The rows in time order; rows with equal times are in arrival order.
     pub rows: Vec<Held>,
-    /// So many of them have left.
+    /// The number of leading rows that have been emitted.
     pub left: usize,
-    /// The event time at which the operator looks whether the key can go.
+    /// The event time at which the operator checks whether the key can be removed.
     pub goes_ms: Option<i64>,
 }
 
 impl Group {
-    /// The end of the rows that have this time at most.
+    /// The index after the last row whose time is at most `until_ms`.
     pub fn end(&self, until_ms: i64) -> usize {
         self.left + self.rows[self.left..].partition_point(|row| row.time_ms <= until_ms)
     }
 
-    /// None of its rows waits.
+    /// Whether all of the key's rows have been emitted.
     pub fn rests(&self) -> bool {
         self.left == self.rows.len()
     }
@@ -60,7 +61,7 @@ impl Group {
     }
 }
 
-/// A row that leaves: its key and its place there.
+/// The position of a row in OVER state: its key slot and its index among the key's rows.
 pub type Place = (u32, usize);
 
 pub struct Groups {
@@ -69,12 +70,12 @@ pub struct Groups {
     calls: Vec<OverCall>,
     row_by_row: bool,
     converter: RowFormat,
-    /// Groups with rows that wait, by the time of the first.
+    /// The keys with buffered rows, by the time of their first buffered row.
     pub due: BTreeMap<i64, BTreeSet<u32>>,
     pub forget: Forget,
-    /// Groups by `goes_ms`.
+    /// The keys scheduled for removal, by `goes_ms`.
     pub going: BTreeMap<i64, Vec<u32>>,
-    /// The time that all rows to come are behind, but late ones.
+    /// The current time: all future rows are after it, unless they are late.
     pub reached_ms: i64,
     pub bytes: usize,
 }
@@ -105,7 +106,7 @@ impl Groups {
         self.converter.encode(batch.columns(), "encoding rows")
     }
 
-    /// A row waits.
+    /// Buffers a row until it is due.
     pub fn insert(&mut self, slot: u32, row: Held) {
         self.bytes += row.memory_bytes();
         let group = &mut self.list[slot as usize];
@@ -122,7 +123,7 @@ impl Groups {
         group.rows.insert(at, row);
     }
 
-    /// How many rows a value of the store has, and the time of the last one.
+    /// Returns the row count of a stored value and the time of its last row.
     fn outline(&self, head: &Head<'_>) -> Result<(usize, Option<i64>)> {
         let mut rest = head.rows;
         self.frames.iter().try_for_each(|frame| frame.skip(head.sums, &mut rest))?;
@@ -186,7 +187,7 @@ impl Values for Groups {
         Ok(())
     }
 
-    /// By its time to live, or because no frame reaches back to its rows. Not while rows of it wait.
+    /// A key expires by its TTL, or when no frame reaches back to its rows, but never while it has buffered rows.
     fn is_over(&self, value: &[u8], lifetime: &Lifetime) -> Result<bool> {
         let has_expired = lifetime.is_over(Self::changed_ms(value)?);
         if !has_expired && self.forget == Forget::Never {
@@ -201,13 +202,13 @@ impl Values for Groups {
         self.list[slot as usize].rests()
     }
 
-    /// Rows that wait must leave in time.
+    /// Keys with buffered rows must be loaded, so that the rows are emitted on time.
     fn is_needed(&mut self, _key: &[u8], value: &[u8]) -> Result<bool> {
         let head = Head::of(value)?;
         Ok(self.outline(&head)?.0 > head.left)
     }
 
-    /// Keys with rows that wait are always in memory, and others go at once.
+    /// With `AtOnce`, keys with buffered rows are always in memory and all others are removed immediately.
     fn is_complete(&self) -> bool {
         self.forget == Forget::AtOnce
     }
@@ -238,7 +239,7 @@ impl Values for Groups {
     }
 }
 
-/// The beginning of a value behind the time of its last change, and what follows.
+/// The parsed header of a stored value after its last-change time, and the remaining bytes.
 struct Head<'a> {
     left: usize,
     sums: bool,
@@ -253,7 +254,7 @@ impl Head<'_> {
     }
 }
 
-/// The time and the bytes of the next row.
+/// Reads the time and bytes of the next stored row.
 fn next_row<'a>(rest: &mut &'a [u8]) -> Result<Option<(i64, &'a [u8])>> {
     if rest.is_empty() {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! Each row leaves once, with what its definition says, whatever comes in which order, and over restarts and spills.
+//! Tests that each row is emitted once with the naively computed result, for any arrival order and across restarts and spills.
 
 use super::*;
 use crate::operator::testing::{Value, World, restart, rows_of, sorted};
@@ -33,7 +33,7 @@ struct Row {
     key: i64,
     time: i64,
     value: Option<i64>,
-    /// The how manieth it was, and how many there were when it left.
+    /// The row's arrival number, and how many rows had arrived when it was emitted.
     number: usize,
     left: Option<usize>,
 }
@@ -53,7 +53,7 @@ fn batch(rows: &[Row]) -> RecordBatch {
     RecordBatch::try_new(input().to_arrow(), columns).expect("rows")
 }
 
-/// The rows that have left with their results, from all rows in the order of time.
+/// The reference result: the emitted rows with their aggregates, computed from all rows in time order.
 fn naive(plan: &plan::Over, rows: &[Row]) -> Vec<Vec<Value>> {
     let value = |value: Option<i64>| value.map_or(Value::Null, Value::Int);
     let mut out = Vec::new();
@@ -69,7 +69,7 @@ fn naive(plan: &plan::Over, rows: &[Row]) -> Vec<Vec<Value>> {
                     None => default.map_or(Value::Null, |_| Value::Int(row.key)),
                 },
                 OverCall::Framed(Framed { aggregate, frame }) => {
-                    // Rows of its time that came later are not in what had left already.
+                    // Peers that arrived after the row was emitted are not part of its result.
                     let within = |(place_of, other): (usize, &(usize, &Row))| match (frame.unit, frame.preceding) {
                         (FrameUnit::Range, _) if other.1.time == row.time => other.1.number < there,
                         (FrameUnit::Rows, None) => place_of <= place,
@@ -95,7 +95,7 @@ fn naive(plan: &plan::Over, rows: &[Row]) -> Vec<Vec<Value>> {
 }
 
 #[test]
-fn each_row_leaves_once_with_what_is_before_it() {
+fn each_row_is_emitted_once_with_aggregates_of_preceding_rows() {
     for (seed, store) in (0..60).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut calls = Vec::new();
@@ -156,7 +156,7 @@ fn each_row_leaves_once_with_what_is_before_it() {
         }
         assert_eq!(over.untimely().late_rows, 0);
         over.on_batch(0, batch(&[Row::new(1, watermark, None)]), &mut world.scope()).expect("late");
-        // By the watermark, or by newer rows of the key that have left.
+        // A row is late by the watermark, or because newer rows of its key were emitted.
         let is_newer = |row: &Row| row.key == 1 && row.left.is_some() && row.time > watermark;
         let is_late = !over.looks_back || all.iter().any(is_newer);
         assert_eq!(over.untimely().late_rows, u64::from(is_late), "seed {seed}, {plan:?}");
@@ -164,7 +164,7 @@ fn each_row_leaves_once_with_what_is_before_it() {
 }
 
 #[test]
-fn rows_without_event_time_leave_as_they_come() {
+fn processing_time_rows_are_emitted_on_arrival() {
     let aggregate = Aggregate {
         own: None,
         function: AggregateFunction::Count,
@@ -191,7 +191,7 @@ fn rows_without_event_time_leave_as_they_come() {
 }
 
 #[test]
-fn row_that_waits_outlives_its_keys_time_to_live() {
+fn buffered_row_outlives_its_keys_ttl() {
     let lag = Lag { column: 2, offset: 1, default: None };
     let time = Time::Event { column: 1 };
     let plan = plan::Over { ttl_ms: Some(1_000), ..framed_by(time, vec![OverCall::Lag(lag)]) };
@@ -220,14 +220,14 @@ fn framed(function: AggregateFunction, ty: DataType, unit: FrameUnit, preceding:
 }
 
 #[test]
-fn key_goes_from_memory_and_checkpoints_when_no_frame_reaches_back_to_it() {
+fn key_is_removed_when_no_frame_reaches_back_to_it() {
     let sum = framed(AggregateFunction::Sum, DataType::Int64, FrameUnit::Range, 100);
     for (calls, stays) in [(vec![], 0), (vec![sum], 1_000)] {
         let plan = framed_by(Time::Event { column: 1 }, calls);
         for store in [Kind::Memory, Kind::Disk] {
             let (mut over, mut world) = (make(&plan), World::new(store));
             over.restore(&mut world.store, &[]).expect("a fresh start");
-            // A key has one row, and each second ten thousand come.
+            // Each key has one row, and ten thousand rows arrive per second.
             for second in 0..30 {
                 let rows: Vec<Row> =
                     (0..1_000).map(|n| Row::new(second * 1_000 + n, second * 1_000 + n, None)).collect();
@@ -237,7 +237,7 @@ fn key_goes_from_memory_and_checkpoints_when_no_frame_reaches_back_to_it() {
                 let keys = over.contents().map_or(0, |all| all.keys as usize);
                 assert!(keys <= stays, "{what}: {keys} keys in memory");
                 match second {
-                    // All that is live goes to the store, and is read again.
+                    // Spill all live state to the store and read it back.
                     9 if store == Kind::Disk => over.spill(&mut world.store).expect("spilled"),
                     19 => {
                         let mut fresh = make(&plan);
@@ -266,7 +266,7 @@ fn sums_have_the_same_last_digits_with_and_without_restarts() {
     input.fields[2] = float("v");
     let calls = vec![
         framed(AggregateFunction::Sum, DataType::Float64, FrameUnit::Rows, 3),
-        // Kept with the sums of its frame, value by value.
+        // This aggregate stores each of its values with its frame's accumulators.
         framed(AggregateFunction::FirstValue, DataType::Float64, FrameUnit::Rows, 3),
         framed(AggregateFunction::Avg, DataType::Float64, FrameUnit::Range, 20),
         framed(AggregateFunction::Max, DataType::Float64, FrameUnit::Range, 20),
@@ -303,13 +303,13 @@ fn sums_have_the_same_last_digits_with_and_without_restarts() {
             }
             rows_of(&world.sink.main)
         };
-        // To the last bit.
+        // The results must be bit-identical.
         assert_eq!(run(true), run(false), "{store:?}");
     }
 }
 
 #[test]
-fn rows_of_equal_time_leave_in_the_order_of_other_columns() {
+fn rows_with_equal_time_are_ordered_by_other_columns() {
     let ties = vec![plan::Order { column: 2, descending: true, nulls_first: false }];
     let plan = plan::Over { keys: vec![], ties, sorts: true, ..framed_by(Time::Event { column: 1 }, vec![]) };
     let (mut over, mut world) = (make(&plan), World::new(Kind::Memory));
@@ -319,7 +319,7 @@ fn rows_of_equal_time_leave_in_the_order_of_other_columns() {
     over.on_watermark(9, &mut world.scope()).expect("left");
     let values: Vec<Value> = rows_of(&world.sink.main).into_iter().filter_map(|mut row| row.pop()).collect();
     assert_eq!(values, [Value::Int(7), Value::Int(2), Value::Null, Value::Int(4), Value::Int(1), Value::Null]);
-    // Event time has passed both, and the first can still go behind those that have left.
+    // The watermark has passed both rows, but the first can still be emitted after the earlier output.
     let mut fresh = make(&plan);
     restart(&mut over, &mut fresh, &mut world);
     let rows = [(7, Some(8)), (4, Some(9))].map(|(time, value)| Row::new(time, time, value));

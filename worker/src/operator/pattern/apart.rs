@@ -1,8 +1,9 @@
-//! Runs of a pattern with a condition that looks at more than one row, as `b AS b.v > a.v` does. Its result differs from run to
-//! run, so each run keeps its own path. The condition is evaluated once for each row, over all runs that need it.
+//! Runs (partial matches) of a pattern with a condition that reads more than one row, such as `b AS b.v > a.v`. Its
+//! result differs between runs, so each run keeps its own path. The condition is evaluated once per row, vectorized
+//! over all runs that need it.
 //!
-//! Runs of which conditions read equal values do the same from then on. When there are many runs, such ones are joined: the
-//! newest stands for all of them, and a row costs a step for each different value, however many runs there are.
+//! Runs whose conditions read equal values behave identically from then on. When there are many runs, such runs are
+//! merged and represented by the newest, so a row costs one step per distinct value rather than per run.
 
 use super::rows::{Path, Rows};
 use super::rules::{Place, Rules, Stage};
@@ -11,47 +12,48 @@ use std::cmp::Reverse;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-/// Fewer runs are not worth joining. Tests have few.
+/// The minimum number of runs for which merging pays off. Lower in tests.
 const FEW: usize = if cfg!(test) { 2 } else { 64 };
 
-/// The states of the aggregates that conditions read, over the rows of a run.
+/// The encoded states of the aggregates that conditions read, over one partial match's rows.
 pub type Sums = Vec<Box<[u8]>>;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Run {
     pub path: Path,
     pub sums: Sums,
-    /// A match, if the next row does not go on with it.
+    /// Whether the run is a match unless the next row extends it.
     pub waits: bool,
-    /// Older runs that go on as this one does, by their first rows. Each is at the same variable, whose count here is that of the
-    /// row with which it got there.
+    /// Older runs merged into this one, by their first row. Each is at the same variable; its stored count for that
+    /// variable is not updated until the path is needed.
     older: BTreeMap<u64, Path>,
 }
 
-/// Says what the last row would be for runs that it came behind.
+/// Evaluates the pattern's conditions for the newest row, as an extension of each given partial match.
 pub trait Judge {
-    /// Whether it fits this variable, for each run.
+    /// For each run, whether the row satisfies this variable's condition.
     fn fits(&mut self, variable: usize, rows: &mut Rows, runs: &[&Run]) -> Result<Vec<bool>>;
-    /// Conditions read aggregates.
+    /// Whether any condition reads an aggregate.
     fn adds_up(&self) -> bool;
-    /// The sums with it.
+    /// For each run, the aggregate states after adding the row as this variable.
     fn sums(&mut self, variable: usize, rows: &Rows, runs: &[&Run]) -> Result<Vec<Sums>>;
-    /// All that conditions can read of the rows that each run has, now and later: runs where it is equal get equal answers.
+    /// For each run, an encoding of everything that conditions can ever read from its rows. Runs with equal encodings
+    /// behave identically.
     fn readable(&mut self, rows: &mut Rows, runs: &[&Run]) -> Result<Vec<Vec<u8>>>;
 }
 
 #[derive(Default)]
 pub struct Apart {
     runs: VecDeque<Run>,
-    /// One of them may be a match.
+    /// Whether any run is a match unless the next row extends it.
     pub waits: bool,
     /// The first row of the oldest run.
     oldest: Option<u64>,
-    /// With so many runs equal ones are looked for again.
+    /// The number of runs at which equivalent runs are merged again.
     join_at: usize,
 }
 
-/// What a row makes of a run; one run may go several ways.
+/// One transition of a run on the current row; a run may have several.
 struct Next {
     run: usize,
     place: Place,
@@ -62,7 +64,7 @@ impl Run {
         Run { path, sums, waits, older: BTreeMap::new() }
     }
 
-    /// The way of each run that this one stands for.
+    /// The paths of this run and of all runs merged into it.
     pub fn paths(&self) -> impl Iterator<Item = Path> {
         let end = self.path.end();
         self.older.values().map(move |path| path.clone().up_to(end)).chain([self.path.clone()])
@@ -83,19 +85,19 @@ impl Run {
         self.path.push(variable);
     }
 
-    /// The newest run leaves, and the next one stands for the others. False: there is none.
+    /// Removes the newest run, so that the next newest represents the rest. Returns false if none is left.
     fn leave(&mut self) -> bool {
         let next = self.older.pop_last().map(|(_, path)| path.up_to(self.path.end()));
         next.map(|path| self.path = path).is_some()
     }
 
-    /// Takes the runs out that are matches. False: none is left.
+    /// Removes the merged runs that have become matches. Returns false if none is left.
     fn without(&mut self, found: &BTreeMap<u64, Path>) -> bool {
         self.older.retain(|start, _| !found.contains_key(start));
         !found.contains_key(&self.path.start) || self.leave()
     }
 
-    /// Takes in those of a run that is equal to this one.
+    /// Merges an equivalent run into this one.
     fn join(&mut self, mut other: Run) {
         if self.older.len() < other.older.len() {
             std::mem::swap(self, &mut other);
@@ -104,7 +106,7 @@ impl Run {
         for path in other.older.into_values().chain([other.path]) {
             first_choice(&mut self.older, path);
         }
-        // The newest one stands for all: its rows are kept longest.
+        // The newest run represents all, because its rows are retained longest.
         first_choice(&mut self.older, std::mem::take(&mut self.path));
         if let Some((_, path)) = self.older.pop_last() {
             self.path = path.up_to(end);
@@ -112,7 +114,8 @@ impl Run {
     }
 }
 
-/// Of several ways that begin with the same row, the first choice stays: at each row the variable that stands first.
+/// Inserts a path, keeping the preferred one of those that start at the same row: the one that picks the earlier
+/// variable at each row.
 fn first_choice(known: &mut BTreeMap<u64, Path>, path: Path) {
     let choices = |path: &Path| {
         path.parts.iter().map(|(variable, count)| (*variable, Reverse(*count))).collect::<Vec<(u8, Reverse<u32>)>>()
@@ -135,7 +138,8 @@ impl Apart {
         Apart { runs, waits, oldest, join_at: 0 }
     }
 
-    /// All runs take the last row, and a new one begins with it. The matches go to `done`, by their first rows.
+    /// Advances all runs by the newest row and starts a new run with it. Completed matches are added to `done`, keyed
+    /// by their first row.
     pub fn step(
         &mut self,
         rules: &Rules,
@@ -148,7 +152,7 @@ impl Apart {
         let mut next = ways(rules, rows, &runs, judge)?;
         next.sort_by_key(|next| next.run);
         let mut sums = sums(rules, rows, &runs, &next, judge)?;
-        // A run that is a match is no run any more: what it could still become would begin with the same row.
+        // A run that has matched is finished: any longer match from it would start at the same row.
         let mut goes_on = vec![false; runs.len()];
         next.iter().for_each(|next| goes_on[next.run] = true);
         let (mut found, mut longer) = (BTreeMap::new(), BTreeMap::new());
@@ -187,7 +191,7 @@ impl Apart {
         Ok(())
     }
 
-    /// Joins runs that conditions cannot tell apart.
+    /// Merges runs that the conditions cannot distinguish.
     fn join(&mut self, rules: &Rules, rows: &mut Rows, judge: &mut dyn Judge) -> Result<()> {
         let readable = judge.readable(rows, &self.runs.iter().collect::<Vec<_>>())?;
         let mut known = HashMap::new();
@@ -218,7 +222,8 @@ impl Apart {
         self.runs.iter_mut()
     }
 
-    /// Runs that began before this row are over. `is_late`: those that have waited are matches.
+    /// Removes the runs that started before row `until`. If `is_late` (they timed out), those in the waiting stage
+    /// become matches.
     pub fn forget(&mut self, until: u64, is_late: bool, done: &mut BTreeMap<u64, Path>) {
         if self.oldest.is_none_or(|oldest| oldest >= until) {
             return;
@@ -236,7 +241,8 @@ impl Apart {
     }
 
     pub fn heap_bytes(&self) -> usize {
-        // All are alike, and counting them for each row would cost more than the rows.
+        // Estimate from the first and last run: runs are similar in size, and measuring all of them for each row is too
+        // expensive.
         let one = |run: &Run| run.path.parts.len() * 8 + run.sums.iter().map(|sum| sum.len() + 16).sum::<usize>();
         let older: usize = self.runs.iter().map(|run| run.older.len()).sum();
         let more = self.runs.back().map_or(0, one).max(self.runs.front().map_or(0, one));
@@ -244,10 +250,10 @@ impl Apart {
     }
 }
 
-/// Where the last row leads: as [`Rules::next`] says it for one run, here variable by variable for all runs.
+/// Computes all runs' transitions on the newest row, like [`Rules::next`] but one variable at a time for all runs.
 fn ways(rules: &Rules, rows: &mut Rows, runs: &VecDeque<Run>, judge: &mut dyn Judge) -> Result<Vec<Next>> {
     let begin = |run: &Run| run.path.parts.last().map_or((0, 0), |(variable, count)| (usize::from(*variable), *count));
-    // The variable that each run tries next, and how many rows of it it has.
+    // For each run, the variable to try next and the run's row count for that variable.
     let mut tries: Vec<(usize, u32)> = runs.iter().map(begin).collect();
     let mut next: Vec<Next> = Vec::new();
     for variable in 0..rules.variables() {
@@ -271,7 +277,7 @@ fn ways(rules: &Rules, rows: &mut Rows, runs: &VecDeque<Run>, judge: &mut dyn Ju
     Ok(next)
 }
 
-/// The sums of each way.
+/// Computes the aggregate states after each transition.
 fn sums(rules: &Rules, rows: &Rows, runs: &VecDeque<Run>, next: &[Next], judge: &mut dyn Judge) -> Result<Vec<Sums>> {
     let mut sums = vec![Sums::new(); next.len()];
     if !judge.adds_up() {

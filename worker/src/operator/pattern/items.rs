@@ -1,4 +1,4 @@
-//! What the conditions and measures of a pattern read: values of the rows that a run has, and aggregates over them.
+//! Evaluates a pattern's conditions and measures from their inputs (items): values of a run's rows, and aggregates over them.
 
 use super::apart::{Judge, Run, Sums};
 use super::rows::{Columns, Path, Row, Rows};
@@ -24,13 +24,13 @@ use std::ops::Range;
 
 pub struct Items {
     items: Vec<Item>,
-    /// One NULL for each.
+    /// A one-element NULL array for each item.
     nulls: Vec<ArrayRef>,
     converter: RowFormat,
     /// The aggregates among the items, in their order.
     aggregates: Vec<Aggregate>,
     conditions: Vec<Condition>,
-    /// The columns of the input that conditions read of earlier rows.
+    /// The input columns that conditions read from earlier rows.
     looked_at: BTreeSet<usize>,
     measures: Vec<Program>,
     /// The items that measures read.
@@ -40,25 +40,26 @@ pub struct Items {
 struct Aggregate {
     item: usize,
     accumulators: Accumulators,
-    /// A condition reads it: its state goes with each run. Those that only measures read are made of a match's rows.
+    /// Whether a condition reads this aggregate, so that each run carries its state. Other aggregates are computed from
+    /// a match's rows.
     kept: bool,
 }
 
 enum Condition {
     Always,
-    /// Looks at the current row alone.
+    /// A condition that reads only the current row.
     Row(Program),
-    /// Reads these items.
+    /// A condition that depends on the run, with the items that it reads.
     Run(Program, BTreeSet<usize>),
 }
 
-/// So many runs look at columns, fewer at rows. Tests have few.
+/// From this many runs on, values are read from decoded columns instead of from single rows. Lower in tests.
 const MANY: usize = if cfg!(test) { 4 } else { 64 };
 
-/// So many rows come before the columns of all are put together again.
+/// The number of recent rows after which they are concatenated onto the older columns.
 const RECENT: u64 = if cfg!(test) { 8 } else { 1024 };
 
-/// Rows behind which another one comes, as this variable.
+/// The variable assumed for the current row, which extends the paths; None if there is no such row.
 type Next = Option<usize>;
 
 impl Items {
@@ -106,7 +107,7 @@ impl Items {
         Ok(Items {
             items: pattern.items.clone(),
             nulls: schema.fields.iter().map(|field| new_null_array(&field.ty.to_arrow(), 1)).collect(),
-            converter: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot be kept".into())?,
+            converter: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot be stored".into())?,
             aggregates,
             conditions,
             looked_at,
@@ -115,21 +116,21 @@ impl Items {
         })
     }
 
-    /// All conditions look at one row alone.
+    /// Whether all conditions read only the current row.
     pub fn are_simple(&self) -> bool {
         self.conditions.len() <= 64 && !self.conditions.iter().any(|condition| matches!(condition, Condition::Run(..)))
     }
 
-    /// Of the aggregates' states, which come in their order, those that go with a run.
+    /// Given the states of all aggregates in order, returns those that a run carries.
     pub fn kept(&self, sums: Sums) -> Sums {
         sums.into_iter().zip(&self.aggregates).filter_map(|(sum, aggregate)| aggregate.kept.then_some(sum)).collect()
     }
 
-    /// For each variable whose condition looks at one row alone: which rows fulfil it.
+    /// Evaluates, for all rows, the conditions that read only the current row.
     pub fn simple(&mut self, columns: &[ArrayRef], rows: usize, now_ms: i64) -> Result<Simple> {
         let of_row = |item: &Item| match &item.kind {
             Pick::First(picked) | Pick::Last(picked) => columns[picked.column].clone(),
-            // Not read by these conditions.
+            // A placeholder: single-row conditions never read aggregates.
             Pick::Aggregate(_) => columns[0].clone(),
         };
         let columns: Vec<ArrayRef> = self.items.iter().map(of_row).collect();
@@ -144,7 +145,7 @@ impl Items {
         Ok(Simple(self.conditions.iter_mut().map(evaluate).collect::<Result<_>>()?))
     }
 
-    /// The rows as a state of an earlier version has them, without what they fulfil.
+    /// Recomputes the condition bits of rows restored from the version 1 format, which did not store them.
     pub fn judge_again(&mut self, rows: &mut Rows, now_ms: i64) -> Result<()> {
         let columns = self.decode(rows.iter())?;
         let simple = self.simple(&columns, rows.len(), now_ms)?;
@@ -152,7 +153,7 @@ impl Items {
         Ok(())
     }
 
-    /// Rows as bytes.
+    /// Encodes rows in Arrow's row format.
     pub fn encode(&self, batch: &RecordBatch) -> Result<arrow_row::Rows> {
         self.converter.encode(batch.columns(), "encoding rows")
     }
@@ -161,7 +162,7 @@ impl Items {
         self.converter.decode(rows.map(|row| &*row.bytes), "rows of a pattern")
     }
 
-    /// The items that are asked for, with a value for each path, but for aggregates; one NULL for the others.
+    /// Returns the `wanted` non-aggregate items with one value per path; every other item is a single NULL.
     fn picked(&self, wanted: &BTreeSet<usize>, rows: &mut Rows, paths: &[&Path], next: Next) -> Result<Vec<ArrayRef>> {
         let row_of = |rows: Range<u64>, kind: &Pick| match kind {
             Pick::First(Picked { offset, .. }) => rows.start.checked_add(*offset).filter(|row| *row < rows.end),
@@ -199,7 +200,7 @@ impl Items {
         for (item, column, from) in &picked {
             let place = |row: u64| needed.partition_point(|needed| *needed < row);
             values[*item] = match from.as_slice() {
-                // Mostly there is one match, and its values need no copy.
+                // Fast path: there is usually one match, and its values need no copy.
                 [None] => continue,
                 [Some(row)] => columns[*column].slice(place(*row), 1),
                 from if from.iter().all(Option::is_none) => new_null_array(values[*item].data_type(), from.len()),
@@ -212,7 +213,7 @@ impl Items {
         Ok(values)
     }
 
-    /// The columns of all rows that conditions look at. From one row to the next only the new one is decoded.
+    /// Returns the cached columns that conditions read, for all retained rows. Only new rows are decoded.
     fn columns<'a>(&self, rows: &'a mut Rows) -> Result<&'a Columns> {
         let (first, end) = (rows.first, rows.end());
         let known = rows.columns.take().filter(|known| known.end >= first);
@@ -233,7 +234,7 @@ impl Items {
                 if end - middle <= RECENT {
                     Columns { from, middle, end, old, new }
                 } else {
-                    // Those before the first row are no longer needed.
+                    // Drop the values before the first retained row.
                     let rest = |column: &ArrayRef| {
                         let gone = ((first - from) as usize).min(column.len());
                         column.slice(gone, column.len() - gone)
@@ -246,7 +247,7 @@ impl Items {
         Ok(rows.columns.insert(columns))
     }
 
-    /// See [`Judge::readable`].
+    /// Encodes everything that conditions can read from each run; see [`Judge::readable`].
     fn readable(&self, rows: &mut Rows, runs: &[&Run]) -> Result<Vec<Vec<u8>>> {
         let read = self.conditions.iter().filter_map(|condition| match condition {
             Condition::Run(_, read) => Some(read),
@@ -274,8 +275,8 @@ impl Items {
                 let count = rows.end - rows.start;
                 let last = path.parts.last().map(|(last, _)| usize::from(*last));
                 let is_past = variable.is_some_and(|variable| last > Some(variable));
-                // While a variable may get rows, its last ones are the newest rows, which all runs share. How many of them count
-                // is what differs.
+                // While a variable can still get rows, its last rows are the newest rows, which all runs share. Runs
+                // then differ only in their row count.
                 let is_known = is_past || (is_first && count > offset);
                 out.push(u8::from(is_known));
                 match is_known {
@@ -287,7 +288,7 @@ impl Items {
         Ok(readable)
     }
 
-    /// A value of each measure for each match.
+    /// Evaluates the measures: one column per measure, one row per match.
     pub fn measures(&mut self, rows: &mut Rows, matches: &[Path], now_ms: i64) -> Result<Vec<ArrayRef>> {
         let mut values = self.picked(&self.measured, rows, &matches.iter().collect::<Vec<_>>(), None)?;
         let mut aggregates = std::mem::take(&mut self.aggregates);
@@ -298,8 +299,8 @@ impl Items {
         self.measures.iter_mut().map(make).collect()
     }
 
-    /// The aggregates that measures read, over the rows of each match. Where many matches end with the same row, the state of a
-    /// longer one begins as that of the next shorter one, so that each row is added once.
+    /// Computes the aggregates that measures read, over each match's rows. If many matches end at the same row, a
+    /// longer match reuses the state of the next shorter one, so that each row is added once.
     fn add_up(&self, aggregates: &mut [Aggregate], rows: &Rows, matches: &[Path]) -> Result<Vec<(usize, ArrayRef)>> {
         let asked: Vec<&mut Aggregate> = aggregates.iter_mut().filter(|of| self.measured.contains(&of.item)).collect();
         if asked.is_empty() {
@@ -311,7 +312,7 @@ impl Items {
         let groups: Vec<u32> = (0..matches.len() as u32).collect();
         let (mut made, mut state) = (Vec::new(), Vec::new());
         for Aggregate { item, accumulators, .. } in asked {
-            // A function of one's own may mind the order of its rows.
+            // A user-defined aggregate may depend on the order of its rows.
             let is_own = matches!(&self.items[*item].kind, Pick::Aggregate(aggregate) if aggregate.own.is_some());
             let shares = matches.len() >= MANY && !is_own;
             accumulators.clear();
@@ -343,11 +344,11 @@ impl Items {
 enum Answer {
     Always,
     Rows(BooleanBuffer),
-    /// It depends on the run.
+    /// The result depends on the run.
     Unknown,
 }
 
-/// What each variable's condition says of the rows of a batch.
+/// The result of each pattern variable's single-row condition for the rows of a batch.
 pub struct Simple(Vec<Answer>);
 
 impl Simple {
@@ -359,14 +360,14 @@ impl Simple {
         }
     }
 
-    /// A bit for each of the first 64 variables that the row may be of.
+    /// A bit for each of the first 64 variables that the row may match.
     pub fn bits(&self, row: usize) -> u64 {
         let bit = |variable: usize| u64::from(self.get(variable, row) != Some(false)) << variable;
         (0..self.0.len().min(64)).map(bit).sum()
     }
 }
 
-/// A row of a batch that is to be of some variable.
+/// The batch row that is currently being matched against the pattern variables.
 pub struct Current<'a> {
     pub items: &'a mut Items,
     pub batch: &'a RecordBatch,
@@ -423,7 +424,7 @@ impl Judge for Current<'_> {
 }
 
 impl Current<'_> {
-    /// The aggregates that are asked for, of the rows of each run and this one.
+    /// Computes the `wanted` aggregates over each run's rows plus the current row.
     fn add(&mut self, variable: usize, rows: &Rows, runs: &[&Run], wanted: &BTreeSet<usize>) -> Result<()> {
         let groups: Vec<u32> = (0..runs.len() as u32).collect();
         let same = UInt32Array::from(vec![self.row as u32; runs.len()]);

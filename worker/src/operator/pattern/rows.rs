@@ -1,49 +1,49 @@
-//! The rows of a key that runs and matches need, each of them once, and the way that a run has taken through them.
+//! A key's buffer of the rows that runs and matches need, each stored once, and the path that a run has taken through them.
 
 use crate::error::{Error, Result};
 use arrow_array::{Array, ArrayRef};
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// Bytes that a row takes beside its own.
+/// The estimated memory per row in addition to its data.
 const OVERHEAD: usize = 40;
 
 pub struct Row {
     pub time_ms: i64,
-    /// A bit for each variable whose condition it fulfils, where conditions look at one row alone.
+    /// A bit for each variable whose condition the row satisfies. Used if all conditions read only the current row.
     pub fits: u64,
-    /// In Arrow's row format.
+    /// The row in Arrow's row format.
     pub bytes: Box<[u8]>,
 }
 
 #[derive(Default)]
 pub struct Rows {
-    /// The number of the first row that is kept.
+    /// The sequence number of the first retained row.
     pub first: u64,
     rows: VecDeque<Row>,
     heap: usize,
     pub columns: Option<Columns>,
 }
 
-/// Columns of the rows from one on: where many runs look at them with each new row.
+/// Decoded columns of the buffered rows `from..end`, cached for when many runs read them on every new row.
 pub struct Columns {
     pub from: u64,
-    /// The first row of `new`.
+    /// The number of the first row in `new`.
     pub middle: u64,
     pub end: u64,
     pub old: Vec<ArrayRef>,
-    /// A few rows: those that come are added here, so that the others are copied seldom.
+    /// The most recent rows. New rows are appended here, so that `old` is rarely copied.
     pub new: Vec<ArrayRef>,
 }
 
 impl Rows {
-    /// No rows yet; the next one has this number.
+    /// Creates an empty buffer whose next row gets the number `first`.
     pub fn begin(first: u64) -> Rows {
         Rows { first, ..Rows::default() }
     }
 
     pub fn push(&mut self, mut row: Row) {
-        // A processing clock may be set back.
+        // Keep times monotonic: the processing clock may jump back.
         row.time_ms = self.rows.back().map_or(row.time_ms, |last| last.time_ms.max(row.time_ms));
         self.heap += row.bytes.len() + OVERHEAD;
         self.rows.push_back(row);
@@ -74,17 +74,17 @@ impl Rows {
         self.first + self.rows.len() as u64
     }
 
-    /// The number of the first row that is younger than this at that time.
+    /// The number of the first row that is less than `than_ms` old at `now_ms`.
     pub fn younger(&self, than_ms: u64, now_ms: i64) -> u64 {
         let is_over = |row: &Row| row.time_ms.saturating_add_unsigned(than_ms) <= now_ms;
-        // Mostly there is none, or all.
+        // Check the oldest row first: usually no row has expired, or all have.
         match self.rows.front() {
             Some(first) if is_over(first) => self.first + self.rows.partition_point(is_over) as u64,
             _ => self.first,
         }
     }
 
-    /// Forgets those before this one.
+    /// Drops the rows before row number `needed`.
     pub fn trim(&mut self, needed: u64) {
         while self.first < needed
             && let Some(row) = self.rows.pop_front()
@@ -93,7 +93,7 @@ impl Rows {
             self.first += 1;
         }
         if self.rows.is_empty() {
-            // The room for rows stays: it goes with the key, behind the batch.
+            // Keep the buffer's capacity: it is freed with the key, after the batch.
             self.columns = None;
         }
     }
@@ -105,12 +105,12 @@ impl Rows {
     }
 }
 
-/// Rows one behind the other, and the variable of each. Variables come in the order of the pattern, so each needs only a count.
+/// Assigns consecutive rows to pattern variables. Variables occur in pattern order, so each needs only a row count.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Path {
     /// The number of the first row.
     pub start: u64,
-    /// Variables, and how many rows each has: at least one.
+    /// Each variable with its row count, which is at least one.
     pub parts: Vec<(u8, u32)>,
 }
 
@@ -123,14 +123,14 @@ impl Path {
         self.start + self.parts.iter().map(|(_, count)| u64::from(*count)).sum::<u64>()
     }
 
-    /// With more rows of the last variable, to this one.
+    /// Extends the last variable's rows so that the path ends at `end`.
     pub fn up_to(mut self, end: u64) -> Path {
         let more = end - self.end();
         self.parts.last_mut().into_iter().for_each(|(_, count)| *count += more as u32);
         self
     }
 
-    /// Another row.
+    /// Appends one row that matched `variable`.
     pub fn push(&mut self, variable: u8) {
         match self.parts.last_mut() {
             Some((last, count)) if *last == variable => *count += 1,
@@ -138,7 +138,7 @@ impl Path {
         }
     }
 
-    /// The rows of a variable, or all. `next`: the variable of one more row behind them.
+    /// The row numbers of variable `of`, or of the whole path if None. `next` is the variable of one extra row to append.
     pub fn rows(&self, of: Option<usize>, next: Option<usize>) -> Range<u64> {
         let end = self.end();
         let Some(of) = of else { return self.start..end + u64::from(next.is_some()) };
@@ -153,7 +153,7 @@ impl Path {
         end..end + more
     }
 
-    /// Where the next match may begin.
+    /// The first row at which the next match may start, by AFTER MATCH SKIP.
     pub fn next_start(&self, rules: &super::rules::Rules) -> Result<u64> {
         use ef_proto::plan::Skip;
         let rows = self.rows(rules.skip_variable, None);

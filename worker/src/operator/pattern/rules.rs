@@ -1,17 +1,17 @@
-//! The rules of a pattern as a machine: from where a run stands, where the next row may bring it.
+//! A pattern as a state machine: the transitions of a run (partial match) on the next row.
 //!
-//! As in Flink a row that fits a greedy variable goes to none behind it, and a match is complete with the first row at which it
-//! can be. Flink refuses an optional variable behind a greedy one. Here a run waits as long as a greedy variable may take more
-//! rows: in `hot+ cool?` it is a match as soon as a cool row comes, or a row that is neither.
+//! As in Flink, a row that matches a greedy variable is not offered to later variables, and a match completes at the
+//! first row where it can. Flink refuses an optional variable after a greedy one. Here a run waits as long as a greedy
+//! variable may take more rows: `hot+ cool?` matches as soon as a cool row arrives, or a row that is neither.
 
 use ef_proto::plan::{Match, Skip};
 
-/// Where a run stands after its last row.
+/// The position of a partial match in the pattern after its last row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Place {
     /// The variable of the last row.
     pub variable: u8,
-    /// See [`Rules::counted`].
+    /// The number of rows matched to `variable`, capped by [`Rules::counted`].
     pub count: u32,
     pub stage: Stage,
 }
@@ -20,13 +20,13 @@ pub struct Place {
 pub enum Stage {
     /// More rows are needed.
     Open,
-    /// A match if the next row does not go on with it.
+    /// A match, unless the next row extends it.
     Waiting,
-    /// A match.
+    /// A complete match.
     Complete,
 }
 
-/// A quantifier.
+/// A pattern variable's quantifier.
 #[derive(Clone, Copy, Debug)]
 struct Bounds {
     least: u32,
@@ -36,9 +36,9 @@ struct Bounds {
 
 pub struct Rules {
     variables: Vec<Bounds>,
-    /// What a run is that has the rows it needs of the variable it stands at, for each one.
+    /// For each variable, the stage of a run that has that variable's minimum number of rows.
     stages: Vec<Stage>,
-    /// A bit for each variable that the first row of a run may be of. 0: it may be one that has no bit.
+    /// A bit for each variable that a run's first row may match. 0 if that includes variables beyond the first 64.
     first: u64,
     pub within_ms: Option<u64>,
     pub skip: Skip,
@@ -78,34 +78,34 @@ impl Rules {
         self.variables[variable].greedy
     }
 
-    /// The variable may have one more row.
+    /// Whether the variable may take another row after `count` rows.
     pub fn has_room(&self, variable: usize, count: u32) -> bool {
         self.variables[variable].most.is_none_or(|most| count < most)
     }
 
-    /// The variables behind this one may have the next row, if `fits` says whether this one's condition lets it.
+    /// Whether later variables may take the next row. `fits` is whether the row satisfies this variable's condition.
     pub fn goes_on(&self, variable: usize, count: u32, fits: bool) -> bool {
         count >= self.variables[variable].least && !(self.variables[variable].greedy && fits)
     }
 
-    /// So many rows of the variable in a row; where more of them make no difference, the least number that makes none.
+    /// Caps a variable's row count at the value beyond which more rows make no difference.
     pub fn counted(&self, variable: usize, count: u32) -> u32 {
         let Bounds { least, most, .. } = self.variables[variable];
         if most.is_none() { count.min(least.max(1)) } else { count }
     }
 
-    /// What a run is whose last row is that many-th of this variable.
+    /// The stage of a run whose last row is the `count`-th row of this variable.
     pub fn stage(&self, variable: usize, count: u32) -> Stage {
         if count < self.variables[variable].least { Stage::Open } else { self.stages[variable] }
     }
 
-    /// Whether a run may begin with a row. `fits`: a bit for each variable that it may be of.
+    /// Whether a row can start a run. `fits` has a bit for each variable that the row may match.
     pub fn begins(&self, fits: u64) -> bool {
         self.first == 0 || fits & self.first != 0
     }
 
-    /// Where a row brings a run, the first choice first. `from`: None where it begins; `fits`: a bit for each variable whose
-    /// condition the row fulfils.
+    /// Appends a run's transitions on a row, in order of preference. `from` is None for a new run; `fits` has a bit for
+    /// each variable whose condition the row satisfies.
     pub fn next(&self, from: Option<Place>, fits: u64, into: &mut Vec<Place>) {
         let fits = |variable: usize| fits >> variable & 1 == 1;
         let (mut at, mut count) = from.map_or((0, 0), |place| (usize::from(place.variable), place.count));

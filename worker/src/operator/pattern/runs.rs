@@ -1,7 +1,7 @@
-//! What a key has: the runs that may still become matches, matches that wait for an older run, and the rows of both.
+//! A key's pattern state: the runs that may still become matches, the matches that wait for an older run, and the rows of both.
 //!
-//! As in Flink a match that began earlier comes before those that began later, as long as it may still complete. Runs are always
-//! forgotten from the oldest one on, by WITHIN as by AFTER MATCH SKIP.
+//! As in Flink, a run that started earlier has priority over later matches as long as it may still complete. Both
+//! WITHIN and AFTER MATCH SKIP remove runs oldest first.
 
 use super::apart::{Apart, Judge};
 use super::items::Items;
@@ -13,35 +13,35 @@ use crate::error::{Code, Error, Result};
 use crate::frame::END_OF_TIME;
 use std::collections::BTreeMap;
 
-/// From this time on no row comes any more. The greatest time itself stands for entries that are never due.
+/// The time that marks the end of input. `END_OF_TIME` itself is reserved for entries that are never due.
 const NO_MORE: i64 = END_OF_TIME - 1;
 
 #[derive(Default)]
 pub struct Runs {
     pub rows: Rows,
     pub kind: Kind,
-    /// The rules are needed to know when a run is over.
+    /// A copy of the pattern's WITHIN, needed to compute when a run expires.
     pub within_ms: Option<u64>,
-    /// A match leaves when there are no more rows, at the latest.
+    /// Whether a pending match must be emitted at the end of input at the latest.
     pub is_awaited: bool,
 }
 
 #[derive(Default)]
 pub enum Kind {
-    /// No row has come yet.
+    /// No row has arrived yet.
     #[default]
     New,
-    /// Conditions look at one row alone.
+    /// All conditions read only the current row, so runs are grouped.
     Together(Together, BTreeMap<u64, Finish>),
-    /// The same as the state has it: the runs are made of the rows again, of which the first one is the oldest run's.
+    /// The stored form of `Together`: the runs are rebuilt from the rows, which start at the oldest run's first row.
     Rows,
     Apart(Apart, BTreeMap<u64, Path>),
-    /// As an earlier version had them, whatever the conditions look at: with the sums of all aggregates.
+    /// Restored from the version 1 format: individual runs for any kind of condition, with the states of all aggregates.
     Earlier(Apart, BTreeMap<u64, Path>),
 }
 
 impl Runs {
-    /// Before anything else of a batch: runs as the machine needs them.
+    /// Converts new or restored state to its working form. Must be called before any other update.
     pub fn wake(&mut self, rules: &Rules, items: &mut Items, now_ms: i64) -> Result<()> {
         if matches!(self.kind, Kind::Together(..) | Kind::Apart(..)) {
             return Ok(());
@@ -64,7 +64,7 @@ impl Runs {
         Ok(())
     }
 
-    /// The runs of the rows that are there.
+    /// Rebuilds the runs from the retained rows.
     fn begin_again(&mut self, rules: &Rules) {
         let (mut runs, mut done) = (Together::default(), BTreeMap::new());
         for (row, number) in self.rows.iter().zip(self.rows.first..) {
@@ -73,7 +73,7 @@ impl Runs {
         self.kind = Kind::Together(runs, done);
     }
 
-    /// Takes the next row; the matches that are complete now. Their rows are there until [`Runs::trim`].
+    /// Processes the next row and returns the matches that are now complete. Their rows stay available until [`Runs::trim`].
     pub fn step(&mut self, rules: &Rules, row: Row, judge: &mut dyn Judge) -> Result<Vec<Path>> {
         let mut complete = self.expire(rules, row.time_ms)?;
         let (number, fits) = (self.rows.end(), row.fits);
@@ -87,7 +87,8 @@ impl Runs {
         Ok(complete)
     }
 
-    /// The next row will be at this time at the earliest: runs that have taken too long are over.
+    /// Removes the runs that exceed WITHIN, given that no row will arrive before `now_ms`. Returns the matches that
+    /// this completes.
     pub fn expire(&mut self, rules: &Rules, now_ms: i64) -> Result<Vec<Path>> {
         let until = match rules.within_ms {
             _ if now_ms >= NO_MORE => self.rows.end(),
@@ -106,7 +107,7 @@ impl Runs {
         self.release(rules)
     }
 
-    /// The matches that no older run can come before.
+    /// Returns the pending matches that no older run can precede any more.
     fn release(&mut self, rules: &Rules) -> Result<Vec<Path>> {
         let mut complete = Vec::new();
         match &mut self.kind {
@@ -116,7 +117,7 @@ impl Runs {
                     && let Some(finish) = done.get(&start).copied()
                 {
                     let ways = ways.entry(finish).or_insert_with(|| Ways::new(rules, &self.rows, finish));
-                    let path = ways.path(start).ok_or_else(|| internal("a match of a pattern has no way"))?;
+                    let path = ways.path(start).ok_or_else(|| internal("a match of a pattern has no path"))?;
                     let from = path.next_start(rules)?;
                     runs.forget(from, None, done);
                     forget(done, from);
@@ -138,7 +139,7 @@ impl Runs {
         Ok(complete)
     }
 
-    /// The first row of the oldest run, and of the oldest match that waits.
+    /// The first rows of the oldest run and of the oldest pending match.
     fn oldest(&self) -> (Option<u64>, Option<u64>) {
         let first = || self.rows.iter().next().map(|_| self.rows.first);
         match &self.kind {
@@ -159,7 +160,7 @@ impl Runs {
         };
     }
 
-    /// When the oldest run is over.
+    /// The time at which the oldest run expires.
     pub fn due_ms(&self) -> Option<i64> {
         match (self.oldest().0, self.within_ms) {
             (Some(first), Some(within)) => {
@@ -179,7 +180,7 @@ impl Runs {
     }
 }
 
-/// The oldest match, if no run is older.
+/// The first row of the oldest pending match, unless a run is at least as old.
 fn next<T>(done: &BTreeMap<u64, T>, oldest: impl FnOnce() -> Option<u64>) -> Option<u64> {
     let start = *done.first_key_value()?.0;
     oldest().is_none_or(|oldest| oldest > start).then_some(start)
@@ -192,7 +193,7 @@ fn forget<T>(done: &mut BTreeMap<u64, T>, until: u64) {
 }
 
 fn asleep() -> Error {
-    internal("the runs of a pattern have not been woken")
+    internal("the runs of a pattern have not been initialized")
 }
 
 fn internal(what: &str) -> Error {

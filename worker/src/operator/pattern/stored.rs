@@ -1,9 +1,9 @@
-//! The state of a key, as bytes: −1 i64, version u8, kind u8, whether a match waits u8, WITHIN i64 (ms, −1 for none), the
-//! number of the first row u64, how many rows u32, then each row: its time i64, its bytes behind their length u32 and, where
-//! conditions look at one row alone, a bit for each variable that it fits, u64. There the runs are made of the rows again.
-//! Elsewhere the runs follow, and the matches that wait.
+//! The encoding of a key's pattern state: −1 (i64), version (u8), kind (u8), whether a match is pending (u8), WITHIN
+//! (i64 ms, −1 for none), the first row's number (u64), the row count (u32), then each row: its time (i64) and its
+//! bytes with a u32 length prefix. If all conditions read only the current row, each row also has its variable bits
+//! (u64) and the runs are rebuilt from the rows. Otherwise the runs and the pending matches follow.
 //!
-//! Version 1 had no such head, and a variable for each row of a run. Its first number is that of a row, which is never −1.
+//! Version 1 had no header and stored a variable for each row of a run. It starts with a row number, which is never −1.
 
 use super::apart::{Apart, Run};
 use super::rows::{Path, Row, Rows};
@@ -118,7 +118,7 @@ fn take_path(bytes: &mut &[u8]) -> Result<Path> {
     Ok(Path { start, parts })
 }
 
-/// Version 1, behind the number of its first row.
+/// Decodes the version 1 format, after its first row number.
 fn earlier(first: u64, bytes: &mut &[u8]) -> Result<Runs> {
     let within = take_i64(bytes)?;
     let mut rows = Rows::begin(first);
@@ -133,7 +133,7 @@ fn earlier(first: u64, bytes: &mut &[u8]) -> Result<Runs> {
     };
     let (mut runs, mut done) = (VecDeque::new(), BTreeMap::new());
     for _ in 0..take_u32(bytes)? {
-        // How many rows the last variable has: its path says so, too.
+        // Skip the last variable's row count, which the path also contains.
         take_u32(bytes)?;
         runs.push_back(run(bytes)?);
     }
@@ -141,7 +141,7 @@ fn earlier(first: u64, bytes: &mut &[u8]) -> Result<Runs> {
         let Run { path, .. } = run(bytes)?;
         done.entry(path.start).or_insert(path);
     }
-    // A match was a run, too, until it had left.
+    // Version 1 kept a match among the runs until it was emitted.
     runs.retain(|run: &Run| !done.contains_key(&run.path.start));
     let (within_ms, is_awaited) = (u64::try_from(within).ok(), !done.is_empty());
     Ok(Runs { rows, kind: Kind::Earlier(Apart::new(runs), done), within_ms, is_awaited })

@@ -1,5 +1,5 @@
-//! Matches are those that a plain recomputation finds, whatever the pattern, over restarts and spills. State of earlier versions
-//! opens.
+//! Compares matches with a naive recomputation for random patterns, across restarts and spills, and tests restoring
+//! older state formats.
 
 mod earlier;
 mod plain;
@@ -67,7 +67,7 @@ fn exactly(times: u32, condition: Option<Expr>) -> Variable {
     Variable { least: times, most: Some(times), greedy: false, condition }
 }
 
-/// One measure for each item, and nothing else said.
+/// A plan with one measure per item and defaults for everything else.
 fn plan(variables: Vec<Variable>, items: Vec<Item>) -> plan::Match {
     let types = items.iter().map(|item| item.ty(&input()).expect("a column"));
     plan::Match {
@@ -98,8 +98,7 @@ fn numbers(world: &World) -> Vec<Vec<Option<i64>>> {
     rows_of(&world.sink.main).iter().map(|row| row.iter().map(number).collect()).collect()
 }
 
-/// A pattern, and how it is written as a plan. All measures: when it begins and ends, then for each variable how many rows it has
-/// and their sum.
+/// A random pattern and its plan. The measures are the start and end time, then each variable's row count and sum.
 fn random(rng: &mut SmallRng) -> (Pattern, plan::Match) {
     let count = rng.random_range(1..5);
     let mut items = vec![Item { variable: None, kind: Pick::First(Picked { column: 1, offset: 0 }) }, last(None, 1)];
@@ -126,7 +125,7 @@ fn random(rng: &mut SmallRng) -> (Pattern, plan::Match) {
             let run = Some(run).filter(|_| looks_at_runs && rng.random_bool(0.6));
             condition = Some(Condition { least: low, most: rng.random_range(low + 1..8), run });
         }
-        // A condition reads the current row by its variable or as the last row of the match. Both are the same row.
+        // A condition can read the current row through its variable or as the last row of the match.
         let value = items.len();
         items.push(last(Some(number).filter(|_| rng.random_bool(0.5)), 2));
         let written = condition.as_ref().map(|Condition { least, most, run }| {
@@ -147,7 +146,7 @@ fn random(rng: &mut SmallRng) -> (Pattern, plan::Match) {
         conditions.push(condition);
     }
     let within_ms = Some(rng.random_range(2..9)).filter(|_| rng.random_bool(0.5));
-    // A variable that always has rows, and never the first.
+    // Skip to a variable that always has rows, but never the match's first row.
     let is_later =
         |variable: &usize| variables[*variable].least > 0 && variables[..*variable].iter().any(|of| of.least > 0);
     let later = (1..count).find(is_later).filter(|_| rng.random_bool(0.4));
@@ -171,7 +170,7 @@ fn matches_are_those_of_a_plain_recomputation() {
         for _ in 0..8 {
             let mut rows = Vec::new();
             for _ in 0..rng.random_range(1..6) {
-                // Some come at the same time.
+                // Some rows have equal times.
                 time += rng.random_range(0..3);
                 rows.push(row(rng.random_range(0..2), time, rng.random_range(0..8)));
             }
@@ -211,7 +210,8 @@ fn matches_are_those_of_a_plain_recomputation() {
     assert!(matches > 5000 && patterns > 800, "{matches} matches of {patterns} patterns");
 }
 
-/// `PATTERN (hot+ cool?)` over rows that are hot from 90 on, and cool up to 80: the first time, how many are hot, the last value.
+/// Runs `PATTERN (hot+ cool?)`, where hot is at least 90 and cool at most 80. Returns the start time, hot count and
+/// last value of each match.
 fn hot_then_cool(hot: Variable, values: &[i64]) -> Vec<Vec<Option<i64>>> {
     let cool = Variable { least: 0, most: Some(1), greedy: false, condition: Some(at_most(3, 80)) };
     let first = Item { variable: None, kind: Pick::First(Picked { column: 1, offset: 0 }) };
@@ -230,16 +230,16 @@ fn a_greedy_variable_in_front_of_an_optional_one_takes_all_its_rows() {
     let hot = |least| Variable { least, most: None, greedy: true, condition: Some(at_least(3, 90)) };
     assert_eq!(hot_then_cool(hot(1), &[91, 92, 93, 70]), [[Some(0), Some(3), Some(70)]]);
     assert_eq!(hot_then_cool(hot(2), &[91, 92, 93, 70]), [[Some(0), Some(3), Some(70)]]);
-    // No cool one comes: the row that is neither ends the match, or the last row.
+    // Without a cool row, the match ends at a row that is neither, or at the end of input.
     assert_eq!(hot_then_cool(hot(1), &[91, 92, 85, 93]), [[Some(0), Some(2), None], [Some(3), Some(1), None]]);
-    // One that takes as few as it can is complete at once.
+    // A reluctant quantifier completes the match at once.
     let reluctant = Variable { greedy: false, ..hot(1) };
     assert_eq!(hot_then_cool(reluctant, &[91, 92]), [[Some(0), Some(1), None], [Some(1), Some(1), None]]);
 }
 
 #[test]
 fn many_open_runs_cost_no_more_than_their_rows() {
-    // `a b*? c`: each row begins a run, and is taken by all that are open.
+    // `a b*? c`: each row starts a run and extends all open runs.
     let any = Variable { least: 0, most: None, greedy: false, condition: None };
     let variables = vec![exactly(1, Some(at_least(0, 0))), any, exactly(1, Some(at_most(0, -1)))];
     let counts = [sum(Some(1), AggregateFunction::Count), sum(None, AggregateFunction::Sum)];
@@ -257,7 +257,7 @@ fn many_open_runs_cost_no_more_than_their_rows() {
 
 #[test]
 fn many_open_runs_cost_no_more_than_the_different_values_that_conditions_read() {
-    // `a b*? c`, where c is at least 100 and at least a: all runs are open until then.
+    // `a b*? c`, where c is at least 100 and at least a: all runs stay open until such a row arrives.
     let any = || Variable { least: 0, most: None, greedy: false, condition: None };
     let is_more = compare(Expr::column(0, INT), BinaryOp::LtEq, Expr::column(1, INT));
     let last_one = Expr::binary(BinaryOp::And, is_more, at_least(1, 100), DataType::Boolean);
@@ -301,7 +301,7 @@ fn keys_without_runs_are_forgotten() {
     for (store, within_ms) in [(Kind::Memory, Some(10_000)), (Kind::Disk, Some(10_000)), (Kind::Disk, None)] {
         let plan = plan::Match { within_ms, ..plan(variables(), vec![last(None, 2)]) };
         let (mut operator, mut world) = started(&plan, store);
-        // The last row of these keys begins nothing.
+        // The last row of these keys starts no run.
         let rows: Vec<plain::Row> = (0..100).flat_map(|key| [row(key, 1_000, 6), row(key, 1_001, 2)]).collect();
         operator.on_batch(0, batch(&rows), &mut world.scope()).expect("taken");
         operator.snapshot(&mut world.store).expect("written");
@@ -315,7 +315,7 @@ fn keys_without_runs_are_forgotten() {
         operator.snapshot(&mut world.store).expect("written");
         assert_eq!(world.store.map.len(), 100, "a row 9,999 ms later would still count");
         operator.on_watermark(11_999, &mut world.scope()).expect("told");
-        // Over memory it holds one checkpoint.
+        // The memory store holds only one checkpoint.
         world.store.forget_restored();
         operator.snapshot(&mut world.store).expect("written");
         assert_eq!(world.store.map.len(), if within_ms.is_some() { 0 } else { 100 });
@@ -331,7 +331,7 @@ fn rows_of_equal_time_are_taken_in_their_order() {
     let plain = plan(variables(), items());
     for (plan, expected) in [(&sorted, vec![[Some(1), Some(3), Some(7), Some(8)]]), (&plain, vec![])] {
         let (mut operator, mut world) = started(plan, Kind::Memory);
-        // 8 comes before 3, though it stands behind it, but not before the 1 of an earlier time.
+        // 8 sorts before 3 although it arrives later, but not before the 1, which has an earlier time.
         let rows = [row(1, 6, 1), row(1, 7, 3), row(1, 7, 8)];
         operator.on_batch(0, batch(&rows), &mut world.scope()).expect("taken");
         assert_eq!(numbers(&world), expected);
@@ -339,7 +339,7 @@ fn rows_of_equal_time_are_taken_in_their_order() {
 }
 
 #[test]
-fn what_has_begun_outlasts_the_time_of_other_states() {
+fn partial_match_outlives_the_state_ttl() {
     let plan = plan::Match {
         ttl_ms: Some(1_000),
         ..plan(vec![exactly(1, Some(at_least(0, 5))), exactly(1, None)], vec![last(None, 2)])

@@ -1,13 +1,14 @@
-//! Runs of a pattern whose conditions look at one row alone. What such a run can become depends on where it stands, not on its
-//! rows: runs that stand at the same places are one group, and a row costs a step for each group, however many runs there are.
+//! Runs (partial matches) of a pattern whose conditions read only the current row. Such a run's future depends only on
+//! its positions in the pattern, so runs with the same positions form a group, and a row costs one step per group
+//! rather than per run.
 //!
-//! A run is known by its first row. All ways that it may have taken through the pattern are in its group's places; which one it
-//! took is looked for once it is a match ([`super::ways`]).
+//! A run is identified by its first row. Its group's positions cover all paths that it may have taken; the actual path
+//! is reconstructed once it has matched ([`super::ways`]).
 
 use super::rules::{Place, Rules, Stage};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The last row of a match, and what shows that it is one.
+/// The end of a pattern match: its last row, and the event that completed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Finish {
     /// The number of the last row.
@@ -17,23 +18,23 @@ pub struct Finish {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum By {
-    /// The last row itself.
+    /// The last row itself completed the match.
     Itself,
-    /// The next row, with which it does not go on.
+    /// The next row completed the match by not extending it.
     Next,
-    /// There is no next row within its time.
+    /// The match completed because no further row arrived in time.
     Time,
 }
 
-/// By the places where they stand, in their order.
+/// Partial matches, grouped and sorted by their positions in the pattern.
 #[derive(Default)]
 pub struct Together {
     groups: Vec<(Vec<Place>, Starts)>,
 }
 
-/// The first rows of the runs of a group, of which most have one.
+/// The first rows of a group's runs. Most groups have only one run.
 struct Starts {
-    /// The least one.
+    /// The lowest of the row numbers.
     first: u64,
     more: BTreeSet<u64>,
 }
@@ -52,7 +53,7 @@ impl Starts {
         self.first = start.min(self.first);
     }
 
-    /// The smaller one moves: a run moves a few times at most, however long it lasts.
+    /// Merges the smaller set into the larger, so that each run is moved only a few times.
     fn append(&mut self, mut other: Starts) {
         if self.more.len() < other.more.len() {
             std::mem::swap(self, &mut other);
@@ -60,7 +61,7 @@ impl Starts {
         other.iter().for_each(|start| self.add(start));
     }
 
-    /// Whether there are any without those before a row, which `forgotten` gets.
+    /// Removes the runs that start before `until`, passing each to `forgotten`. Returns whether any remain.
     fn forget(&mut self, until: u64, mut forgotten: impl FnMut(u64)) -> bool {
         while self.first < until {
             forgotten(self.first);
@@ -72,7 +73,8 @@ impl Starts {
 }
 
 impl Together {
-    /// All runs take row `number`, and a new one begins with it. The matches go to `done`, by their first rows.
+    /// Advances all runs by row `number` and starts a new run with it. Completed matches are added to `done`, keyed by
+    /// their first row.
     pub fn step(&mut self, rules: &Rules, number: u64, fits: u64, done: &mut BTreeMap<u64, Finish>) {
         let is_complete = |to: &[Place]| to.iter().any(|place| place.stage == Stage::Complete);
         let mut to = Vec::new();
@@ -84,7 +86,7 @@ impl Together {
                 rules.next(Some(*place), fits, &mut to);
                 is_over |= place.stage == Stage::Waiting && to.len() == before;
             }
-            // A run that is a match is no run any more: what it could still become would begin with the same row.
+            // A run that has matched is finished: any longer match from it would start at the same row.
             if is_over {
                 done.extend(starts.iter().map(|start| (start, Finish { last: number - 1, by: By::Next })));
             } else if is_complete(&to) {
@@ -106,7 +108,7 @@ impl Together {
             to.dedup();
             self.groups.push((to, Starts::new(number)));
         }
-        // Mostly there is one.
+        // Fast path: there is usually only one group.
         if self.groups.len() < 2 {
             return;
         }
@@ -125,12 +127,13 @@ impl Together {
         self.groups.iter().map(|(_, starts)| starts.first).min()
     }
 
-    /// A run may be a match.
+    /// Whether any run is a match unless the next row extends it.
     pub fn waits(&self) -> bool {
         self.groups.iter().flat_map(|(places, _)| places).any(|place| place.stage == Stage::Waiting)
     }
 
-    /// Runs that began before this row are over. `last`: the number of the last row, if those are matches that have waited.
+    /// Removes the runs that started before row `until`. If `last` is set, those in the waiting stage become matches
+    /// that end at that row.
     pub fn forget(&mut self, until: u64, last: Option<u64>, done: &mut BTreeMap<u64, Finish>) {
         self.groups.retain_mut(|(places, starts)| {
             let last = last.filter(|_| places.iter().any(|place| place.stage == Stage::Waiting));

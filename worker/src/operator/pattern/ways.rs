@@ -1,21 +1,21 @@
-//! Which rows of a match belong to which variable, where conditions look at one row alone: the first way through the pattern that
-//! ends where the match does, if at each row the variable that stands first has the first choice.
+//! Reconstructs which rows of a match belong to which variable, for conditions that read only the current row. It finds
+//! the first path through the pattern that ends where the match does, preferring the earlier variable at each row.
 //!
-//! Matches that end together share what was found: a place that leads to the end is looked at once for all of them.
+//! Matches with the same end share a memo table, so each position is explored only once for all of them.
 
 use super::rows::{Path, Rows};
 use super::rules::{Place, Rules, Stage};
 use super::together::{By, Finish};
 use std::collections::BTreeMap;
 
-/// What comes behind a place.
+/// How a path continues from a pattern position to the end of the match.
 #[derive(Clone, Copy)]
 enum Rest {
-    /// It does not end there.
+    /// No path from here reaches the end of the match.
     Dead,
-    /// Rows of the same variable.
+    /// All remaining rows belong to the same variable.
     Same,
-    /// The next variable has this first row.
+    /// The next variable starts at this row.
     Turn(u64, Place),
 }
 
@@ -23,11 +23,11 @@ pub struct Ways<'a> {
     rules: &'a Rules,
     rows: &'a Rows,
     finish: Finish,
-    /// By the number of the row that led there.
+    /// The memo table, keyed by row number and the position reached with that row.
     known: BTreeMap<(u64, Place), Rest>,
 }
 
-/// A place that is being looked at, with the places behind it that are still to be tried, the first one last.
+/// A stack frame of the search: a position and its untried successors, the preferred one last.
 struct Open {
     row: u64,
     place: Place,
@@ -39,7 +39,7 @@ impl<'a> Ways<'a> {
         Ways { rules, rows, finish, known: BTreeMap::new() }
     }
 
-    /// The way of the match that begins with this row. None: there is no such match.
+    /// Returns the path of the match that starts at this row, or None if there is no such match.
     pub fn path(&mut self, start: u64) -> Option<Path> {
         let mut path = Path::begin(start);
         let mut from = (start, self.behind(start, None).into_iter().find(|place| self.ends(start, *place))?);
@@ -59,21 +59,21 @@ impl<'a> Ways<'a> {
         }
     }
 
-    /// Where a row leads.
+    /// The positions that `row` can lead to from `from`.
     fn behind(&self, row: u64, from: Option<Place>) -> Vec<Place> {
         let mut next = Vec::new();
         self.rules.next(from, self.rows.get(row).fits, &mut next);
         next
     }
 
-    /// Whether the match can end from there. The rows may be many, so that this must not call itself.
+    /// Whether the end of the match is reachable from this position. Iterative, because a match may have many rows.
     fn ends(&mut self, row: u64, place: Place) -> bool {
         let mut open = Vec::new();
         let mut found = self.look(row, place, &mut open);
         while let Some(Open { row, place, next }) = open.last_mut() {
             let (row, place) = (*row, *place);
             match found.take() {
-                // The last one that was tried leads to the end.
+                // The successor that was just tried reaches the end.
                 Some((next, rest)) if !matches!(rest, Rest::Dead) => {
                     let rest = if next.variable == place.variable { rest } else { Rest::Turn(row + 1, next) };
                     self.known.insert((row, place), rest);
@@ -93,7 +93,7 @@ impl<'a> Ways<'a> {
         matches!(found, Some((_, Rest::Same | Rest::Turn(..))))
     }
 
-    /// What is known of a place, or can be said at once; None if it is open now.
+    /// Returns a position's result if it is memoized or immediate. Otherwise pushes it onto `open` and returns None.
     fn look(&mut self, row: u64, place: Place, open: &mut Vec<Open>) -> Option<(Place, Rest)> {
         if let Some(rest) = self.known.get(&(row, place)) {
             return Some((place, *rest));

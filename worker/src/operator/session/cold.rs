@@ -1,10 +1,12 @@
-//! Sessions that are in the store only, and how the store's keys look.
+//! Spilled sessions, which exist only in the store, and the layout of the store's keys.
 //!
-//! Sessions: key group u16 BE ‖ 0 ‖ the key's bytes → how many u32, their first and last times i64, their accumulators.
-//! Timers: key group ‖ 1 ‖ due i64 BE with flipped sign ‖ the key's bytes → nothing. Only a session that leaves
-//! memory gets a timer in the store, and keeps it when it comes back: a timer may be stale, but a session that is in
-//! the store only always has one. In memory stay the times at which something is due, and in which key groups: some
-//! 32 times a gap, whatever the number of sessions.
+//! Sessions: key group (u16 BE) ‖ 0 ‖ the key's bytes → session count (u32), their first and last times (i64), their
+//! accumulators.
+//! Timers: key group ‖ 1 ‖ due time (i64 BE, sign flipped) ‖ the key's bytes → empty.
+//!
+//! A session gets a stored timer only when it is spilled, and keeps it when it is reloaded. So a timer may be stale,
+//! but every spilled session has one. Memory holds only the due times and their key groups: about 32 times per gap,
+//! however many sessions there are.
 
 use crate::error::{Error, Result};
 use crate::operator::group_set::GroupSet;
@@ -12,21 +14,21 @@ use crate::state::Store;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Where the user's key begins in the key of a timer.
+/// The offset of the grouping key in a timer's store key.
 const TIMER_PREFIX: usize = 11;
-/// And in that of its sessions.
+/// The offset of the grouping key in the store key of its sessions.
 const SESSIONS_PREFIX: usize = 3;
 
 pub const SESSIONS: u8 = 0;
 const TIMERS: u8 = 1;
 
-/// The store's range of a key group's sessions.
+/// The range of store keys that holds a key group's sessions.
 pub fn sessions_range(key_group: u16) -> (Vec<u8>, Vec<u8>) {
     let [high, low] = key_group.to_be_bytes();
     (vec![high, low, SESSIONS], vec![high, low, TIMERS])
 }
 
-/// The user's key in the store key of its sessions; None for a timer.
+/// Extracts the grouping key from a sessions entry's store key; None for a timer entry.
 pub fn sessions_key(key: &[u8]) -> Result<Option<&[u8]>> {
     match key {
         [_, _, SESSIONS, key @ ..] => Ok(Some(key)),
@@ -49,12 +51,12 @@ pub struct Cold {
 }
 
 impl Cold {
-    /// No session is in the store only.
+    /// Whether no session is spilled.
     pub fn is_empty(&self) -> bool {
         self.due.is_empty()
     }
 
-    /// A session is in the store only from now on. `key`: the store key of its key's sessions.
+    /// Stores a timer for a session that is being spilled. `key` is the store key of its sessions entry.
     pub fn set_timer(&mut self, key: &[u8], due: i64, store: &mut dyn Store) -> Result<()> {
         let key_group = key.first_chunk().map_or(0, |group| u16::from_be_bytes(*group));
         self.due.entry(due).or_default().insert(key_group);
@@ -63,8 +65,8 @@ impl Cold {
         store.put(&self.buffer, &[])
     }
 
-    /// The keys with timers up to `reach`; when there are many, the first `enough` of them or some more: a key group
-    /// at a time. Their timers are gone. None left: no keys.
+    /// Deletes timers due by `reach` and returns their keys, one key group at a time until there are at least `enough`.
+    /// Empty if no timer is due.
     pub fn take_due(&mut self, reach: i64, enough: usize, store: &mut dyn Store) -> Result<Vec<Vec<u8>>> {
         let mut keys = Vec::new();
         while keys.len() < enough
@@ -97,7 +99,7 @@ impl Cold {
         Ok(keys)
     }
 
-    /// Deletes the timers of an earlier run: they say nothing about the sessions that it had in memory.
+    /// Deletes the stored timers of an earlier run, because they do not cover the sessions that it had in memory.
     pub fn forget_timers(key_groups: Range<u16>, store: &mut dyn Store) -> Result<()> {
         for group in key_groups {
             let [high, low] = group.to_be_bytes();

@@ -14,12 +14,12 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy)]
 pub struct Session {
     pub start: i64,
-    /// Its last row's time; it ends `gap` later.
+    /// The time of the session's last row; the session ends `gap` later.
     pub last: i64,
     pub key: u32,
-    /// The key's next session, in no order.
+    /// The next session in the key's unordered linked list.
     pub next: u32,
-    /// False once fired or merged into another: the timer only gives the number back.
+    /// False once the session has fired or was merged into another; its timer then only frees its number.
     pub open: bool,
 }
 
@@ -34,19 +34,19 @@ pub struct Sessions {
     /// Due time (rounded up to `grain`) → sessions.
     timers: BTreeMap<i64, Vec<u32>>,
     pub grain: i64,
-    /// Rows so far.
+    /// The number of rows received so far.
     pub arrived: u64,
     pub cold: Cold,
-    /// While keys are read because their timers were due: those stay in the store that have no session that is due by then.
+    /// Set while keys are loaded for due timers: keys with no session due by this time stay in the store.
     pub due_by: Option<i64>,
 }
 
-/// A batch, and its rows whose sessions are known but that have not been added to the accumulators yet.
+/// An input batch, with the rows that are assigned to sessions but not yet added to the accumulators.
 pub struct Batch<'a> {
     pub columns: &'a [ArrayRef],
-    /// The number of its first row among all that have come.
+    /// The arrival sequence number of the batch's first row.
     pub first: u64,
-    /// Sessions that have ended by then take no row.
+    /// Sessions that have ended by this watermark accept no rows.
     pub watermark: i64,
     pub rows: Vec<u32>,
     pub sessions: Vec<u32>,
@@ -73,7 +73,7 @@ impl Sessions {
         self.list[session as usize].last.saturating_add(self.gap)
     }
 
-    /// Where the timer of a session with this last row belongs: its end, rounded up.
+    /// The timer bucket of a session whose last row has time `last`: its end, rounded up.
     pub fn due(&self, last: i64) -> i64 {
         let end = last.saturating_add(self.gap);
         end.saturating_add(end.wrapping_neg().rem_euclid(self.grain))
@@ -102,7 +102,7 @@ impl Sessions {
         number
     }
 
-    /// Takes the session out of its key's list.
+    /// Removes the session from its key's list.
     fn unlink(&mut self, number: u32) {
         let Session { key, next, .. } = self.list[number as usize];
         let head = &mut self.heads[key as usize];
@@ -117,10 +117,10 @@ impl Sessions {
         self.list[at as usize].next = next;
     }
 
-    /// The session of a row of `key` at `time`; None if it is late.
+    /// Assigns a row of `key` at `time` to a session, creating or merging sessions as needed. None if the row is late.
     #[inline]
     pub fn place(&mut self, key: u32, time: i64, batch: &mut Batch<'_>) -> Result<Option<u32>> {
-        // Nearly always: one session, which the row extends or falls into.
+        // Fast path: the key has one session, and the row extends it or falls into it.
         let head = self.heads[key as usize];
         if head != NO_GROUP {
             let session = &mut self.list[head as usize];
@@ -143,7 +143,7 @@ impl Sessions {
                         found = Some(at);
                     }
                     Some(into) => {
-                        // The row bridges two sessions; what was meant for either must be in before they merge.
+                        // The row bridges two sessions. Add the pending rows of both before merging them.
                         self.flush(batch)?;
                         self.absorb(into, at)?;
                     }
@@ -167,7 +167,7 @@ impl Sessions {
         session.start = session.start.min(start);
         session.last = session.last.max(last);
         self.list[from as usize].open = false;
-        // A cell cannot be merged out of the vector that it is merged into: through bytes, as merges are rare.
+        // Two cells of the same vector cannot be merged directly, so merge through encoded bytes; merges are rare.
         let mut bytes = Vec::new();
         self.accumulators.put(from, &mut bytes);
         self.accumulators.merge_bytes(into, &mut bytes.as_slice())?;
@@ -175,7 +175,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Adds the rows of the batch whose sessions are known.
+    /// Adds the batch's pending rows to their sessions' accumulators.
     pub fn flush(&mut self, batch: &mut Batch<'_>) -> Result<()> {
         let Batch { columns, first, rows: chosen, sessions, .. } = batch;
         if chosen.is_empty() {
@@ -198,7 +198,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Takes the sessions that have ended at `time` out of the timers, in the order of their ends and starts.
+    /// Removes the timers of the sessions that have ended by `time`, and returns those sessions sorted by end and start.
     pub fn take_due(&mut self, time: i64, reach: i64) -> Vec<(i64, i64, u32)> {
         let mut due: Vec<(i64, i64, u32)> = Vec::new();
         let mut again = Vec::new();
@@ -222,7 +222,7 @@ impl Sessions {
         due
     }
 
-    /// A session without a timer is over. Returns its key's slot.
+    /// Closes a session whose timer was already removed, and returns its key's slot.
     pub fn close(&mut self, number: u32) -> u32 {
         self.unlink(number);
         self.accumulators.reset(number);
@@ -237,7 +237,7 @@ impl Sessions {
         std::iter::successors(session(self.heads[slot as usize]), move |(_, before)| session(before.next))
     }
 
-    /// Timers in the store for the sessions of a key: all of them leave memory.
+    /// Stores timers for all sessions of a key that is being spilled.
     pub fn set_cold_timers(&mut self, slot: u32, store_key: &[u8], store: &mut dyn Store) -> Result<()> {
         let due: Vec<i64> = self.of_key(slot).map(|(_, session)| self.due(session.last)).collect();
         due.into_iter().try_for_each(|due| self.cold.set_timer(store_key, due, store))
@@ -297,7 +297,7 @@ impl Values for Sessions {
     }
 }
 
-/// Of an entry of the store: how many bytes stand before the states of the accumulators, and how many states there are.
+/// Returns a store entry's header size, before the accumulator states, and the number of those states.
 pub fn head(key: &[u8], value: &[u8]) -> Result<(usize, usize)> {
     if cold::sessions_key(key)?.is_none() {
         return Ok((value.len(), 0));

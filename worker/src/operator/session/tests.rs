@@ -1,4 +1,4 @@
-//! Sessions against a naive recomputation over random rows, disorder, watermarks and restarts.
+//! Compares session windows with a naive recomputation, using random rows, disorder, watermarks and restarts.
 
 use super::*;
 use crate::operator::testing::*;
@@ -34,7 +34,8 @@ fn runs(rows: &[(Vec<Value>, i64)]) -> Vec<Vec<(Vec<Value>, i64)>> {
         .collect()
 }
 
-/// One random history; `broken`: a row that touches an open session is late by its own end.
+/// Checks one random history. `broken` makes the reference wrongly judge lateness by the row's own end, even if it
+/// touches an open session.
 fn agrees(seed: u64, keys: &[usize], kind: Kind, broken: bool) -> bool {
     let mut rng = SmallRng::seed_from_u64(seed);
     let aggregates = aggregates(false);
@@ -109,7 +110,7 @@ fn agrees(seed: u64, keys: &[usize], kind: Kind, broken: bool) -> bool {
                 row.extend([start, end, end - 1].map(Value::Int));
                 expected.push(row);
             }
-            // Arrival order was lost by the runs; put it back.
+            // Grouping into runs lost the arrival order; restore it.
             let old = std::mem::take(mine);
             let mut left = kept;
             *mine = old
@@ -143,12 +144,12 @@ fn an_oracle_with_another_late_rule_is_noticed() {
     assert!((0..30).any(|seed| !agrees(seed, &[0], Kind::Memory, true)));
 }
 
-/// Keys in memory.
+/// The number of keys in memory.
 fn keys_in(operator: &SessionAggregate) -> u64 {
     operator.contents().map_or(0, |all| all.keys)
 }
 
-/// A counting operator, and rows of these keys.
+/// Returns an operator that counts rows, and a function that builds a batch for a range of keys.
 fn counting() -> (SessionAggregate, impl Fn(std::ops::Range<i64>, i64) -> RecordBatch) {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let plan = plan::WindowAggregate {
@@ -182,7 +183,7 @@ fn spilled_sessions_take_no_memory_and_fire_at_their_time() {
     let full = operator.memory_bytes();
     operator.spill(&mut out.store).unwrap();
     assert!(operator.memory_bytes() * 100 < full, "{} of {full} bytes are left", operator.memory_bytes());
-    // One grows, one begins; the others stay where they are.
+    // One session grows and one starts; the others stay spilled.
     operator.on_batch(0, rows(7..8, 105), &mut out.scope()).unwrap();
     operator.on_batch(0, rows(-1..0, 105), &mut out.scope()).unwrap();
     operator.on_watermark(108, &mut out.scope()).unwrap();

@@ -1,4 +1,4 @@
-//! Each row leaves with what the table has when it comes, and changes of the table count from a barrier on.
+//! Tests that each row is joined with the table's contents at its arrival, and that table changes take effect at a barrier.
 
 use super::*;
 use crate::operator::testing::{Value, World, rows_of, sorted};
@@ -14,7 +14,8 @@ fn side() -> Schema {
     Schema::new(vec![Field::new("k", DataType::Int64, true), Field::new("v", DataType::Int64, true)])
 }
 
-/// `rule.k = row.k` if `by_key`, and `rule.v < row.v` if `by_value`; the key of the rules is their first column.
+/// Creates a join on `rule.k = row.k` if `by_key`, and on `rule.v < row.v` if `by_value`. The rules' primary key is
+/// their first column.
 fn make(by_key: bool, by_value: bool, outer: bool, writes: bool) -> SharedJoin {
     let column = |at| Expr::column(at, DataType::Int64);
     let plan = plan::TemporalJoin {
@@ -49,7 +50,7 @@ fn rules(rules: &[(i64, Option<i64>)]) -> RecordBatch {
 }
 
 #[test]
-fn rows_leave_with_all_rules_that_fit_them() {
+fn rows_are_joined_with_all_matching_rules() {
     for seed in 0..100 {
         let mut rng = SmallRng::seed_from_u64(seed);
         let (by_key, by_value, outer) = (rng.random_bool(0.5), rng.random_bool(0.5), rng.random_bool(0.5));
@@ -89,7 +90,7 @@ fn rows_leave_with_all_rules_that_fit_them() {
 }
 
 #[test]
-fn changes_count_from_the_next_barrier_on_and_are_there_after_a_restart() {
+fn changes_apply_at_the_next_barrier_and_survive_a_restart() {
     let mut world = World::new(Kind::Memory);
     let mut subtasks = [make(true, false, false, true), make(true, false, false, false)];
     let found = |join: &mut SharedJoin, world: &mut World, now_ms: i64| {
@@ -120,7 +121,7 @@ fn changes_count_from_the_next_barrier_on_and_are_there_after_a_restart() {
 }
 
 #[test]
-fn a_table_that_is_not_small_is_refused_in_words() {
+fn oversized_table_is_refused_with_a_clear_error() {
     let (mut join, mut world) = (make(false, false, false, true), World::new(Kind::Memory));
     let many: Vec<(i64, Option<i64>)> = (0..100_000).map(|key| (key, Some(key))).collect();
     let error = join.on_batch(1, rules(&many), &mut world.at(0)).expect_err("refused").message;

@@ -1,7 +1,7 @@
-//! The keys of an operator: each one in memory has a slot, a small number by which its value is found. A store on disk may have
-//! more keys.
+//! An operator's key table. Each key in memory has a slot, a small integer that indexes its value. A disk store may
+//! hold more keys.
 //!
-//! In the store a key is: key group u16 BE, the operator's prefix, the key's bytes.
+//! A store key is the key group (u16 BE), the operator's prefix and the key's bytes.
 
 use super::sweep::StoreSweep;
 use crate::error::{Error, Result};
@@ -41,23 +41,23 @@ impl Keys {
         })
     }
 
-    /// The slots of the keys of these rows, made where they are new.
+    /// Returns in `slots` the slot of each row's key, allocating slots for new keys.
     pub fn find(&mut self, keys: &[ArrayRef], rows: Selection<'_>, slots: &mut Vec<u32>) -> Result<()> {
         hash_rows(keys, &mut self.hashes)?;
         self.table.intern(keys, &self.hashes, rows, slots)
     }
 
-    /// As [`Keys::find`], for keys as [`Keys::encode`] writes them.
+    /// Like [`Keys::find`], for keys encoded by [`Keys::encode`].
     pub fn find_encoded(&mut self, keys: &[&[u8]]) -> Result<Vec<u32>> {
         self.table.intern_encoded(keys, &mut self.hashes)
     }
 
-    /// The slots that the last search made.
+    /// The slots that the last lookup allocated.
     pub fn fresh(&self) -> impl ExactSizeIterator<Item = u32> {
         self.table.fresh().iter().map(|(slot, _)| *slot)
     }
 
-    /// Every slot is below this.
+    /// An exclusive upper bound on the slot numbers.
     pub fn slots(&self) -> usize {
         self.table.bound()
     }
@@ -66,7 +66,7 @@ impl Keys {
         self.table.len()
     }
 
-    /// These keys as columns.
+    /// Returns the keys of these slots as columns.
     pub fn export(&self, slots: &[u32]) -> Result<Vec<ArrayRef>> {
         self.table.export(slots)
     }
@@ -81,38 +81,38 @@ impl Keys {
         self.table.encode(slot, out);
     }
 
-    /// What follows the prefix in a store key. None: the operator has put it there for something else.
+    /// Returns the key bytes after the prefix of a store key. None if the prefix differs, so that the entry is of another kind.
     pub fn of_store_key<'a>(&self, key: &'a [u8]) -> Result<Option<&'a [u8]>> {
         let key = key.get(2..).ok_or_else(|| Error::corrupt("a key of an operator's state is cut short"))?;
         Ok(key.strip_prefix(self.prefix))
     }
 
-    /// Whether the store may have values of the keys that the last search brought.
+    /// Whether the store may have values for the keys that the last lookup added.
     pub fn must_look_up(&mut self, store: &mut dyn Store) -> Result<bool> {
         if !self.cold || self.table.fresh().is_empty() {
             return Ok(false);
         }
-        // What has gone from memory must not come back.
+        // Apply pending deletes first, so that removed keys are not read back.
         self.delete(store)?;
         Ok(true)
     }
 
-    /// Forgets a key. Another one may get its slot.
+    /// Removes a key. Its slot may be reused.
     pub fn remove(&mut self, slot: u32) {
         self.table.remove(slot);
     }
 
-    /// An entry that the store has is to go.
+    /// Schedules the deletion of a store entry.
     pub fn delete_later(&mut self, key: Vec<u8>) {
         self.deleted.push(key);
     }
 
-    /// Call this before the store is written.
+    /// Applies the scheduled deletions. Must be called before writing to the store.
     pub fn delete(&mut self, store: &mut dyn Store) -> Result<()> {
         self.deleted.drain(..).try_for_each(|key| store.delete(&key))
     }
 
-    /// A step of the walk over a store on disk: entries go that are over. See [`StoreSweep`] for its pace.
+    /// Runs one step of the scan that deletes expired entries from a disk store. See [`StoreSweep`] for its pace.
     pub fn sweep(
         &mut self,
         now_ms: i64,
@@ -127,22 +127,22 @@ impl Keys {
         self.sweep.step(now_ms, ttl_ms, store, is_over)
     }
 
-    /// Before the first row. `fresh`: the job has no state yet.
+    /// Initializes the table before the first row. `fresh` means that the job has no state yet.
     pub fn restore(&mut self, store: &dyn Store, fresh: bool) {
         self.disk = store.kind() == Kind::Disk;
         self.cold = self.disk && !fresh;
     }
 
-    /// All keys are in the store only, which is on disk.
+    /// Removes all keys from memory after they were spilled to the disk store.
     pub fn clear(&mut self) -> Result<()> {
-        // A new table: the room of the old one would count as memory in use, and the next batch spill again. That it has to grow
-        // again is little beside the look-up that each of its keys now costs.
+        // Allocate a new table: the old one's capacity would count as used memory and make the next batch spill again.
+        // Regrowing it is cheap compared with the store lookup that each key now needs.
         self.table = KeyTable::new(&self.types)?;
         self.cold = true;
         Ok(())
     }
 
-    /// Whether the store keeps what is put there; one in memory gets everything for each checkpoint.
+    /// Whether the store is on disk and retains its entries. A memory store gets all state again at each checkpoint.
     pub fn is_on_disk(&self) -> bool {
         self.disk
     }
@@ -157,13 +157,13 @@ impl Keys {
     }
 }
 
-/// Reads a range of a store in pieces: between them an operator may use the store.
+/// Reads a key range of a state store in chunks, so that the operator can use the store between them.
 pub struct Pieces {
     from: Vec<u8>,
     to: Vec<u8>,
 }
 
-/// Store keys and their values.
+/// A chunk of store keys with their values.
 type Piece = Vec<(Vec<u8>, Vec<u8>)>;
 
 impl Pieces {
@@ -175,7 +175,7 @@ impl Pieces {
         Pieces::new(Vec::new(), vec![0xff; 32])
     }
 
-    /// The next entries that are wanted. None: that was all.
+    /// Returns the next chunk of entries that `is_wanted` accepts, or None at the end.
     pub fn next(
         &mut self,
         store: &mut dyn Store,
@@ -189,7 +189,7 @@ impl Pieces {
             Ok(entries.len() < BATCH_ROWS)
         })?;
         self.from = match entries.last() {
-            // The first key after it.
+            // Resume at the smallest key after the last one.
             Some((last, _)) if entries.len() == BATCH_ROWS => [last, &[0][..]].concat(),
             _ => self.to.clone(),
         };

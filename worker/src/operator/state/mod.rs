@@ -1,11 +1,11 @@
-//! Keyed state of an operator: a value for each key, in memory and in a store that may hold more.
+//! An operator's keyed state: one value per key, in memory and in a state store that may hold more.
 //!
-//! Over a store in memory all values are here, and each checkpoint writes them all. Over one on disk the values in memory are a
-//! write-back cache: a checkpoint writes those that have changed, a spill moves all to the store, and the values of keys that are
-//! new to memory are read from there.
+//! With a memory store all values are in memory, and each checkpoint writes all of them. With a disk store the values
+//! in memory are a write-back cache: a checkpoint writes the changed ones, a spill moves all to the store, and keys
+//! that are not in memory are read from it.
 //!
-//! An operator finds the slots of a batch's keys, changes their values, and settles. Where a value has several entries in the
-//! store, as in joins, the operator keeps its values itself and uses [`Keys`] alone.
+//! An operator looks up the slots of a batch's keys, updates their values and calls `settle`. If a value spans several
+//! store entries, as in joins, the operator manages its values itself and uses only [`Keys`].
 
 mod keys;
 mod sweep;
@@ -22,72 +22,72 @@ use arrow_array::ArrayRef;
 use ef_proto::checkpoint::Contents;
 use ef_proto::schema::DataType;
 
-/// What an operator keeps of its keys, by their slots.
+/// An operator's per-key state values, indexed by key slot.
 pub trait Values {
-    /// The operator, for messages: `a Top-N`.
+    /// The operator's name for error messages, such as `a Top-N`.
     const OWNER: &'static str;
 
-    /// What stands before the key in the store.
+    /// The prefix of the store keys, after the key group.
     const PREFIX: &'static [u8] = &[];
 
-    /// The store always has the time of the last change. Else only if keys expire, and 0 if not.
+    /// Whether stored values always contain the time of their last change. Otherwise it is 0 unless keys have a TTL.
     const DATED: bool = true;
 
-    /// Some keys of a store on disk have to be known from the start: see [`Values::is_needed`].
+    /// Whether a disk store must be scanned on restore; see [`Values::is_needed`].
     const NEEDED: bool = false;
 
-    /// Makes room for this many slots.
+    /// Grows the storage to this many slots.
     fn resize(&mut self, slots: usize);
 
-    /// Appends the value of a slot as the store keeps it. `changed_ms`: when it was last changed.
+    /// Appends a slot's encoded value to `out`. `changed_ms` is the time of its last change.
     fn put(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>);
 
-    /// Takes in a value of the store. The slot has none yet.
+    /// Loads a stored value into an empty slot.
     fn load(&mut self, slot: u32, value: &[u8]) -> Result<()>;
 
-    /// When a value of the store was last changed.
+    /// Reads the time of the last change from a stored value.
     fn changed_ms(value: &[u8]) -> Result<i64> {
         let time = value.first_chunk().ok_or_else(|| Error::corrupt("a value of an operator's state is cut short"))?;
         Ok(i64::from_le_bytes(*time))
     }
 
-    /// Whether a value of the store stays only there.
+    /// Whether a stored value should be left in the store instead of being loaded.
     fn is_unwanted(&self, _value: &[u8]) -> Result<bool> {
         Ok(false)
     }
 
-    /// Whether a value of the store is of a key that has expired.
+    /// Whether a stored value has expired.
     fn is_over(&self, value: &[u8], lifetime: &Lifetime) -> Result<bool> {
         Ok(lifetime.is_over(Self::changed_ms(value)?))
     }
 
-    /// Whether the key may expire: nothing of it waits for event time.
+    /// Whether the key may expire, which requires that none of its state waits for event time.
     fn may_expire(&self, _slot: u32) -> bool {
         true
     }
 
-    /// Whether to read this value when the job goes on with a store on disk.
+    /// Whether this value must be loaded when the job is restored with a disk store.
     fn is_needed(&mut self, _key: &[u8], _value: &[u8]) -> Result<bool> {
         Ok(false)
     }
 
-    /// All keys that have a value are in memory, whatever the store has.
+    /// Whether all keys with a value are in memory, so that the store need not be read.
     fn is_complete(&self) -> bool {
         false
     }
 
-    /// There is nothing left that is worth keeping.
+    /// Whether the slot's value is empty, so that its key can be removed.
     fn is_empty(&self, _slot: u32) -> bool {
         false
     }
 
-    /// Forgets the value of a slot, which another key may get.
+    /// Clears a slot's value, so that another key can reuse the slot.
     fn reset(&mut self, slot: u32);
 
-    /// Forgets all values and frees their memory: the store has them. `keys`: which key each slot had.
+    /// Drops all values and frees their memory after they were written to the store. `keys` maps the slots to their keys.
     fn clear(&mut self, keys: &Keys) -> Result<()>;
 
-    /// Rows in memory, for people.
+    /// The number of rows in memory, for state statistics.
     fn rows(&self) -> usize {
         0
     }
@@ -95,7 +95,7 @@ pub trait Values {
     fn memory_bytes(&self) -> usize;
 }
 
-/// A [`KeyedState`] without the type of its values: what clock, checkpoints and the memory limit need of it.
+/// A type-erased [`KeyedState`], with the operations needed for expiry, checkpoints and spilling.
 pub trait AnyState {
     /// Forgets the keys that have expired.
     fn on_clock(&mut self, now_ms: i64, store: &mut dyn Store) -> Result<()>;
@@ -103,10 +103,10 @@ pub trait AnyState {
     /// Whether [`AnyState::on_clock`] has anything to do.
     fn clocked(&self) -> bool;
 
-    /// Puts what the store lacks into it.
+    /// Writes the values that the store does not have yet.
     fn write(&mut self, store: &mut dyn Store) -> Result<()>;
 
-    /// Before the first row. `fresh`: the job has no state yet.
+    /// Restores the state before the first row. `fresh` means that the job has no state yet.
     fn restore(&mut self, store: &mut dyn Store, fresh: bool) -> Result<()>;
 
     /// Moves all values to the store.
@@ -120,38 +120,38 @@ pub trait AnyState {
     fn unknown_form(&self) -> Error;
 }
 
-/// When keys expire: a time after their last change, by the processing clock.
+/// State TTL: a key expires a fixed processing time after its last change.
 #[derive(Clone, Copy)]
 pub struct Lifetime {
     ttl_ms: Option<u64>,
-    /// The first time of this run.
+    /// The processing time at which this run started.
     began_ms: i64,
     now_ms: i64,
 }
 
 impl Lifetime {
-    /// A key that was kept for ever has no time of its last change (0): its time to live begins with the run.
+    /// Whether a key has expired. A key written without a TTL has `changed_ms` 0, and its TTL counts from the start of this run.
     pub fn is_over(&self, changed_ms: i64) -> bool {
         let since_ms = if changed_ms == 0 { self.began_ms } else { changed_ms };
         self.ttl_ms.is_some_and(|ttl_ms| since_ms.saturating_add_unsigned(ttl_ms) <= self.now_ms)
     }
 }
 
-/// The slot has a key.
+/// Slot flag: the slot has a key.
 const USED: u8 = 1;
-/// The key has a value.
+/// Slot flag: the key has a value.
 const LIVE: u8 = 2;
-/// The store lacks the value as it is now.
+/// Slot flag: the value has changed since it was last written to the store.
 const DIRTY: u8 = 4;
-/// The store has an entry of the key.
+/// Slot flag: the store has an entry for the key.
 const STORED: u8 = 8;
 
 pub struct KeyedState<V> {
     pub values: V,
     keys: Keys,
-    /// By slot.
+    /// The flags of each slot.
     flags: Vec<u8>,
-    /// By slot: when the value was last changed. Empty if nothing needs it.
+    /// The time of each slot's last change. Empty if it is not needed.
     changed_ms: Vec<i64>,
     /// Slots whose keys are new, or whose values may have become empty.
     touched: Vec<u32>,
@@ -178,14 +178,14 @@ impl<V: Values> KeyedState<V> {
         })
     }
 
-    /// The slots of the keys of these rows. Keys that are new to memory get one, and their values from the store.
+    /// Returns the slot of each row's key. Keys that are not in memory get a new slot and are loaded from the store.
     pub fn find(&mut self, keys: &[ArrayRef], rows: Selection<'_>, store: &mut dyn Store) -> Result<Vec<u32>> {
         let mut slots = Vec::new();
         self.find_into(keys, rows, &mut slots, store)?;
         Ok(slots)
     }
 
-    /// As [`KeyedState::find`], into a buffer.
+    /// Like [`KeyedState::find`], but writes the slots into a buffer.
     pub fn find_into(
         &mut self,
         keys: &[ArrayRef],
@@ -197,14 +197,14 @@ impl<V: Values> KeyedState<V> {
         self.look_up(store)
     }
 
-    /// As [`KeyedState::find`], for keys as [`Keys::encode`] writes them.
+    /// Like [`KeyedState::find`], for keys encoded by [`Keys::encode`].
     pub fn find_stored(&mut self, keys: &[&[u8]], store: &mut dyn Store) -> Result<Vec<u32>> {
         let slots = self.keys.find_encoded(keys)?;
         self.look_up(store)?;
         Ok(slots)
     }
 
-    /// Reads the values of the keys that the last search has brought.
+    /// Loads from the store the values of the keys that the last lookup added.
     fn look_up(&mut self, store: &mut dyn Store) -> Result<()> {
         self.make_room();
         if self.values.is_complete() || !self.keys.must_look_up(store)? {
@@ -217,7 +217,7 @@ impl<V: Values> KeyedState<V> {
         store.get_many(&keys, &mut |i, value| value.map_or(Ok(()), |value| self.load(slots[i], value)))
     }
 
-    /// For the keys that the last search has brought.
+    /// Allocates storage for the keys that the last lookup added.
     fn make_room(&mut self) {
         let bound = self.keys.slots();
         if self.flags.len() < bound {
@@ -249,7 +249,7 @@ impl<V: Values> KeyedState<V> {
         self.values.load(slot, value)
     }
 
-    /// The value of a slot has changed, or is new.
+    /// Marks a slot's value as new or changed.
     #[inline]
     pub fn changed(&mut self, slot: u32) {
         self.flags[slot as usize] |= LIVE | DIRTY;
@@ -258,7 +258,7 @@ impl<V: Values> KeyedState<V> {
         }
     }
 
-    /// The value of a slot may have become empty.
+    /// Marks a slot whose value may have become empty, so that `settle` checks it.
     pub fn touch(&mut self, slot: u32) {
         self.touched.push(slot);
     }
@@ -274,7 +274,7 @@ impl<V: Values> KeyedState<V> {
         self.keys.remove(slot);
     }
 
-    /// Call this behind each batch and watermark: keys go that have got no value, or whose value has become empty.
+    /// Removes the keys that got no value or whose value became empty. Must be called after each batch and watermark.
     pub fn settle(&mut self) {
         while let Some(slot) = self.touched.pop() {
             let flags = self.flags[slot as usize];
@@ -284,7 +284,7 @@ impl<V: Values> KeyedState<V> {
         }
     }
 
-    /// Call this before rows are looked at: what has expired by then is not there.
+    /// Advances the TTL clock. Must be called before rows are processed, so that expired state is not visible.
     pub fn tick(&mut self, now_ms: i64) {
         self.lifetime.now_ms = self.lifetime.now_ms.max(now_ms);
         if self.lifetime.began_ms == 0 {
@@ -292,7 +292,7 @@ impl<V: Values> KeyedState<V> {
         }
     }
 
-    /// A step of the walk over keys that only the store has: those go that are over.
+    /// Runs one step of the scan that deletes expired keys from the store.
     pub fn sweep(&mut self, ttl_ms: u64, store: &mut dyn Store) -> Result<()> {
         let (values, lifetime) = (&self.values, &self.lifetime);
         self.keys.sweep(lifetime.now_ms, ttl_ms, store, &|_, value| values.is_over(value, lifetime))
@@ -316,7 +316,7 @@ impl<V: Values> KeyedState<V> {
         Ok(())
     }
 
-    /// Moves all values to the store, but keeps these in memory, too.
+    /// Spills all values to the store, but also keeps those of `slots` in memory.
     pub fn spill_but(&mut self, slots: impl IntoIterator<Item = u32>, store: &mut dyn Store) -> Result<()> {
         let entry = |slot| {
             let (mut key, mut value) = (Vec::new(), Vec::new());

@@ -1,24 +1,24 @@
-//! State that expires, in a store that has more than memory.
+//! Deletes expired state from a store that holds more than is in memory.
 
 use crate::error::Result;
 use crate::state::Store;
 
-/// A walk over the store that deletes what has expired, a step a second. A step reads some 20 ms, so that a store of
-/// 100 million groups takes 25 minutes; the next walk begins a quarter of the time to live after the one before.
-/// An entry whose group is in the table too may go: if the group has been updated since, it will be put again.
+/// An incremental scan that deletes expired entries from the store, one step per second. A step takes about 20 ms, and
+/// 100 million keys take 25 minutes. A scan starts a quarter of the TTL after the previous one. It may also delete the
+/// entry of a key that is in memory: if that key was updated since, it is written again.
 #[derive(Default)]
 pub struct StoreSweep {
-    /// Where to go on.
+    /// The store key at which the scan resumes.
     cursor: Vec<u8>,
     next_step: i64,
     next_walk: i64,
 }
 
-/// Entries that a step reads.
+/// The number of entries that one step reads.
 const STEP_ENTRIES: usize = 1 << 16;
 
 impl StoreSweep {
-    /// `is_expired`: by an entry's key and value.
+    /// Runs one step if it is due. `is_expired` gets an entry's key and value.
     pub fn step(
         &mut self,
         now: i64,
@@ -48,7 +48,7 @@ impl StoreSweep {
         if self.cursor.is_empty() {
             self.next_step = self.next_walk;
         } else {
-            // The first key after it.
+            // Resume at the smallest key after the last one.
             self.cursor.push(0);
             self.next_step = now.saturating_add(1000);
         }

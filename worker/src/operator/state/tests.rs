@@ -1,4 +1,4 @@
-//! Keyed state against a map: after changes, spills and restarts it has what was put there, and a checkpoint has no more.
+//! Compares keyed state with a plain map across changes, spills and restarts, and checks that checkpoints hold nothing extra.
 
 use super::*;
 use crate::operator::testing::MapStore;
@@ -54,7 +54,7 @@ fn find(state: &mut KeyedState<Numbers>, keys: &[i64], store: &mut MapStore) -> 
 }
 
 #[test]
-fn state_has_what_was_put_there() {
+fn state_returns_what_was_stored() {
     for (seed, kind) in (0..60).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let (mut here, mut store) = (state(None), MapStore::new(kind));
@@ -66,7 +66,7 @@ fn state_has_what_was_put_there() {
                 let found = here.is_live(slot).then(|| here.values.0[slot as usize]);
                 assert_eq!(found, expected.get(key).copied(), "seed {seed}, {kind:?}, key {key}");
                 match rng.random_range(0..4) {
-                    // Looked at only.
+                    // This key is only read, not changed.
                     0 => {}
                     1 if found.is_some() && keys.iter().filter(|other| *other == key).count() == 1 => {
                         here.remove(slot);

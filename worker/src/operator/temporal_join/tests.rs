@@ -1,4 +1,4 @@
-//! Each row gets the version of its time, whatever comes in which order, and over restarts and spills.
+//! Tests that each row is joined with the version valid at its time, for any arrival order and across restarts and spills.
 
 use super::*;
 use crate::operator::testing::{Value, World, restart, rows_of, sorted};
@@ -49,7 +49,7 @@ fn naive(plan: &plan::TemporalJoin, left: &[Row], right: &[Row], watermark: i64)
     for row in left.iter().filter(|row| row.time <= watermark || row.key.is_none()) {
         let mut version = None;
         for other in right.iter().filter(|other| other.key == row.key && row.key.is_some() && other.time <= row.time) {
-            // The last version counts among those of one time.
+            // Among versions with equal times, the last one wins.
             if version.is_none_or(|known: &Row| known.time <= other.time) {
                 version = Some(other);
             }
@@ -115,7 +115,7 @@ fn each_row_gets_the_version_of_its_time() {
 }
 
 #[test]
-fn a_deletion_without_a_time_takes_the_newest_version_away() {
+fn deletion_without_a_time_removes_the_newest_version() {
     let plan = plan::TemporalJoin {
         outer: true,
         keys: vec![(0, 0)],
@@ -183,7 +183,7 @@ fn versions_that_no_row_needs_any_more_are_forgotten() {
 }
 
 #[test]
-fn newest_row_leaves_when_event_time_has_settled_and_others_of_its_time_are_not_late() {
+fn newest_row_is_emitted_once_event_time_settles_and_its_peers_are_not_late() {
     let plan = plan::TemporalJoin {
         outer: true,
         keys: vec![(0, 0)],

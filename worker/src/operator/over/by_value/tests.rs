@@ -1,5 +1,5 @@
-//! The rows that remain are those of a recomputation from all rows, whatever comes and is taken back, also over restarts
-//! and spills.
+//! Tests that the materialized output equals a recomputation over all rows, for any inserts and retractions and across
+//! restarts and spills.
 
 use super::*;
 use crate::operator::testing::{Value, World, restart, rows_of, sorted};
@@ -11,7 +11,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 
-/// Key, value, and a number that tells rows apart.
+/// Key, value and a unique row number.
 type Row = (i64, Option<i64>, i64);
 
 fn input() -> Schema {
@@ -31,7 +31,7 @@ fn batch(rows: &[(Row, RowKind)], retracting: bool) -> RecordBatch {
     RecordBatch::try_new(schema.to_arrow(), columns).expect("rows")
 }
 
-/// SUM over rows of equal value together, and COUNT one by one. `rows`: as they came.
+/// The reference result: SUM over a RANGE frame and COUNT over a ROWS frame. `rows` are in arrival order.
 fn naive(rows: &[Row]) -> Vec<Vec<Value>> {
     let line = |(at, (k, v, n)): (usize, &Row)| {
         let own = || rows.iter().enumerate().filter(|(_, row)| row.0 == *k);
@@ -44,7 +44,7 @@ fn naive(rows: &[Row]) -> Vec<Vec<Value>> {
     sorted(rows.iter().enumerate().map(line).collect())
 }
 
-/// What is left when all changes have been applied.
+/// Materializes a changelog.
 fn folded(changes: Vec<Vec<Value>>) -> Vec<Vec<Value>> {
     let mut rows: Vec<Vec<Value>> = Vec::new();
     for mut row in changes {
@@ -60,7 +60,7 @@ fn folded(changes: Vec<Vec<Value>>) -> Vec<Vec<Value>> {
 }
 
 #[test]
-fn each_row_has_what_the_rows_up_to_its_place_come_to() {
+fn each_row_aggregates_the_rows_up_to_its_sort_position() {
     let call = |function, arg: Option<usize>, unit| {
         let ty = DataType::Int64;
         let aggregate = Aggregate { function, own: None, arg, arg_ty: ty.clone(), filter: None, distinct: false, ty };

@@ -1,10 +1,10 @@
-//! State that version 1 wrote: for each run its rows' variables one by one, and the sums of all aggregates.
+//! Tests restoring the version 1 state format, which stored each row's variable and all aggregate states for every run.
 
 use super::*;
 use crate::operator::accumulate::Accumulators;
 use crate::operator::keyed::put_bytes;
 
-/// The state of a key with these rows, in which runs have begun: with which row, and the variable of each.
+/// Encodes a key's state with these rows and runs. A run is its first row and the variable of each of its rows.
 fn state(plan: &plan::Match, rows: &[plain::Row], runs: &[(usize, &[u8])]) -> Vec<u8> {
     let rows_of = batch(rows);
     let encoded = Items::new(plan, &input()).and_then(|items| items.encode(&rows_of)).expect("rows");
@@ -45,7 +45,7 @@ fn state(plan: &plan::Match, rows: &[plain::Row], runs: &[(usize, &[u8])]) -> Ve
     out
 }
 
-/// What comes out once `next` follows on such a state.
+/// Restores such a state, feeds it the rows `next` and returns the output.
 fn go_on(
     plan: &plan::Match,
     rows: &[plain::Row],
@@ -62,7 +62,7 @@ fn go_on(
         value.extend(state(plan, rows, runs));
         let mut operator = make(plan);
         operator.restore(&mut world.store, &[vec![1]]).expect("opened");
-        // It goes on as it is over another restart, too.
+        // The state must also survive another restart.
         let mut fresh = make(plan);
         restart(&mut operator, &mut fresh, &mut world);
         fresh.on_batch(0, batch(next), &mut world.scope()).expect("taken");
@@ -73,11 +73,11 @@ fn go_on(
 }
 
 #[test]
-fn state_of_the_first_version_goes_on() {
+fn version_1_state_can_be_restored() {
     let rows = [row(1, 1, 4), row(1, 2, 5), row(1, 3, 6)];
     let runs: [(usize, &[u8]); 3] = [(0, &[0, 1, 1]), (1, &[0, 1]), (2, &[0])];
     let any = || Variable { least: 0, most: None, greedy: false, condition: None };
-    // Conditions look at one row alone.
+    // These conditions read only the current row.
     let items = vec![last(Some(0), 2), sum(None, AggregateFunction::Sum), last(None, 2)];
     let simple = plan(vec![exactly(1, Some(at_least(2, 0))), any(), exactly(1, Some(at_most(2, -1)))], items.clone());
     let next = [row(1, 4, 7), row(1, 5, -1)];

@@ -1,4 +1,4 @@
-//! Matches recomputed in the plainest way: each run is a list with the variable of each of its rows, and nothing is shared.
+//! A naive reference matcher: each run is a list of its rows' variables, and nothing is shared.
 
 use ef_proto::plan::{Skip, Variable};
 
@@ -9,7 +9,7 @@ pub struct Row {
     pub value: i64,
 }
 
-/// What a condition reads of the rows of a run.
+/// The value that a condition reads from a run's rows.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Read {
     First(u64),
@@ -18,7 +18,8 @@ pub enum Read {
     Count,
 }
 
-/// `least <= v AND v <= most`, and maybe that a value of the run (of one variable, or of all) is at most the row's, or at least.
+/// The condition `least <= v AND v <= most`, optionally with a comparison between `v` and a value of the run (of one
+/// variable or all).
 #[derive(Clone, Debug)]
 pub struct Condition {
     pub least: i64,
@@ -35,10 +36,10 @@ pub struct Pattern {
     pub within: Option<i64>,
 }
 
-/// The first row, and the variable of each row from there on.
+/// A partial match: its first row, and the variable of each of its rows.
 pub type Run = (usize, Vec<usize>);
 
-/// A value of these rows, each with its variable.
+/// Reads a value from these rows; `of` holds each row's variable.
 pub fn read(rows: &[Row], of: &[usize], variable: Option<usize>, read: Read) -> Option<i64> {
     let values: Vec<i64> = rows
         .iter()
@@ -55,7 +56,7 @@ pub fn read(rows: &[Row], of: &[usize], variable: Option<usize>, read: Read) -> 
 }
 
 impl Pattern {
-    /// Whether the next row behind these may be of the variable, by its condition.
+    /// Whether the row after the run satisfies the variable's condition.
     fn fits(&self, rows: &[Row], run: &Run, variable: usize) -> bool {
         let Some(Condition { least, most, run: of_run }) = &self.conditions[variable] else { return true };
         let (start, of) = run;
@@ -77,7 +78,7 @@ impl Pattern {
         run.1.iter().filter(|of| **of == variable).count() as u32
     }
 
-    /// What the next row may be, the first choice first.
+    /// The variables that the next row may match, in order of preference.
     fn ways(&self, rows: &[Row], run: &Run) -> Vec<usize> {
         let at = run.1.last().copied().unwrap_or(0);
         let may_pass = |variable: usize| {
@@ -92,19 +93,19 @@ impl Pattern {
         (at..self.variables.len()).filter(is_way).collect()
     }
 
-    /// All that is needed is there.
+    /// Whether every variable has its minimum number of rows.
     fn has_all(&self, run: &Run) -> bool {
         let at = run.1.last().copied().unwrap_or(0);
         (at..self.variables.len()).all(|variable| Self::count(run, variable) >= self.variables[variable].least)
     }
 
-    /// A greedy variable with others behind it could have the next row.
+    /// Whether a greedy variable that is not the last could take the next row.
     fn may_take_more(&self, run: &Run) -> bool {
         let at = run.1.last().copied().unwrap_or(0);
         (at..self.variables.len() - 1).any(|variable| self.is_greedy(variable))
     }
 
-    /// The matches in these rows of a key, in the order in which they leave.
+    /// The matches in one key's rows, in output order.
     pub fn matches(&self, rows: &[Row]) -> Vec<Run> {
         let (mut runs, mut done, mut found): (Vec<Run>, Vec<Run>, Vec<Run>) = Default::default();
         for number in 0..=rows.len() {
