@@ -1,9 +1,9 @@
-//! SQL text → the operator graph: Flink's dialect at the front, DataFusion's planner and optimizer behind it, and
-//! `lower` at the end. No worker ever sees SQL.
+//! Plans SQL into the operator graph: parses Flink's dialect, runs DataFusion's planner and optimizer, then `lower`. No
+//! worker ever sees SQL.
 //!
-//! `bind` ends with optimised logical plans; `plan` continues to [`ef_proto::plan::Plan`]. Both are pure except for
-//! the [`ModelInspector`], which reads files of models and functions. A build without the feature `sql` has only what
-//! describes and compares finished plans.
+//! `bind` ends with optimised logical plans; `plan` continues to [`ef_proto::plan::Plan`]. Both are pure except for the
+//! [`ModelInspector`], which reads the files of models and functions. A build without the feature `sql` has only the
+//! code that describes and compares finished plans.
 
 #[cfg(feature = "sql")]
 mod bind;
@@ -43,7 +43,7 @@ pub use text::error::{PlannerError, Span};
 #[cfg(feature = "sql")]
 pub use text::vars::{Use, uses};
 
-/// Another version may divide the same text in another way.
+/// The planner's version. Different versions may divide the same SQL differently.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 #[cfg(test)]

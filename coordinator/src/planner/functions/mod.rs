@@ -1,7 +1,7 @@
-//! The functions that a query may call: the worker's core functions under Flink's names, aggregates with Flink's result
-//! types, and functions of DataFusion's library with Flink's meaning.
+//! The functions that a query may call: the worker's built-in functions under Flink's names, aggregates with Flink's
+//! result types, and those DataFusion functions that have Flink's semantics.
 //!
-//! The planner never evaluates a core function. DataFusion's constant folder tries, gets an error, and keeps the call.
+//! The planner never evaluates a built-in function. DataFusion's constant folder tries, gets an error, and keeps the call.
 
 pub mod builtin;
 pub mod figure;
@@ -57,7 +57,8 @@ pub static LIBRARY: LazyLock<Library> = LazyLock::new(|| {
     Library { scalars, aggregates }
 });
 
-/// DataFusion's clocks return one time for the whole query; Flink's names map to [`Builtin::CurrentTimestamp`] instead.
+/// DataFusion's clock functions, which are excluded because they return one time for the whole query. Flink's names map
+/// to [`Builtin::CurrentTimestamp`] instead.
 const CLOCKS: [&str; 4] = ["now", "current_date", "current_time", "today"];
 
 impl ScalarUDFImpl for Core {
@@ -79,14 +80,14 @@ impl ScalarUDFImpl for Core {
     fn return_type(&self, args: &[Arrow]) -> Result<Arrow> {
         let args = self.accepted(args.iter().map(closed).collect::<Result<Vec<_>>>()?);
         let ty = self.builtin.result(&args).map_err(|what| self.refuse(&what, &args))?;
-        // A DECIMAL(2, 2) has no room for a one.
+        // The first edition kept the argument's type for SIGN, although a DECIMAL(2, 2) cannot hold 1.
         if self.builtin == Builtin::Sign && ty != args[0] && !since(Edition::Second) {
             return Ok(args[0].to_arrow());
         }
         Ok(ty.to_arrow())
     }
 
-    /// A decimal that is rounded to a literal number of digits has so many digits.
+    /// Rounding a decimal to a literal number of digits gives a result with that scale.
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
         if let Some(known) = known::result(self, &args)? {
             return Ok(known);
@@ -169,7 +170,7 @@ impl AggregateUDFImpl for FlinkAggregate {
         self.function != AggregateFunction::Count
     }
 
-    /// The result of the aggregate over no rows, as a scalar subquery may have them.
+    /// The aggregate's result for empty input, which a scalar subquery may have.
     fn default_value(&self, ty: &Arrow) -> Result<ScalarValue> {
         if self.function == AggregateFunction::Count { ScalarValue::new_zero(ty) } else { ScalarValue::try_from(ty) }
     }
@@ -179,7 +180,7 @@ impl AggregateUDFImpl for FlinkAggregate {
     }
 }
 
-/// A call of one of the core's functions.
+/// Builds a call of a built-in function.
 pub fn core(builtin: Builtin, args: Vec<Expr>) -> Expr {
     LIBRARY.scalars[builtin.name()].call(args)
 }

@@ -6,8 +6,8 @@ use ef_proto::function::marks::LATER;
 use ef_proto::plan::{AggregateFunction, Measure};
 use std::collections::BTreeSet;
 
-/// Flink's functions that DataFusion's library has with the same meaning, and their names there. A query can call only
-/// these functions of DataFusion's, so that it does not depend on DataFusion's types and texts.
+/// Flink functions that DataFusion has with the same semantics, and their DataFusion names. A query can call only these
+/// DataFusion functions, so that it does not depend on DataFusion's types and string formats.
 const THEIRS: &[(&str, &str)] = &[
     ("UPPER", "upper"),
     ("UCASE", "upper"),
@@ -114,7 +114,8 @@ pub fn is_aggregate(name: &str) -> bool {
     AggregateFunction::by_sql(&name).is_some() || COMPOSED.contains(&name.as_str()) || is_figure
 }
 
-/// Whether a user-defined function may have this name, and then replaces the built-in one, which was added later.
+/// Whether a user-defined function may shadow the built-in function of this name. This is allowed for built-ins that
+/// were added later.
 pub fn yields(name: &str) -> bool {
     Builtin::by_sql(name).is_some_and(|function| function.is(LATER))
         || AggregateFunction::by_sql(name).is_some_and(|function| function.is(LATER))
@@ -122,7 +123,7 @@ pub fn yields(name: &str) -> bool {
         || COMPOSED.contains(&name) && name != "LISTAGG"
 }
 
-/// Every name that a call may use, once, for "did you mean".
+/// All callable function names, for "did you mean" suggestions.
 pub fn known_names() -> BTreeSet<String> {
     let core = Builtin::ALL.iter().flat_map(|function| function.sql_names());
     let aggregates = AggregateFunction::ALL.iter().flat_map(|function| function.sql_names());

@@ -1,4 +1,4 @@
-//! A join with `FOR SYSTEM_TIME AS OF` a table that has versions.
+//! Temporal joins: `FOR SYSTEM_TIME AS OF` on a versioned table.
 
 use super::temporal::{TemporalNode, Versions};
 use super::time::{Attribute, attribute};
@@ -8,7 +8,8 @@ use datafusion_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion_expr::{BinaryExpr, Expr, Extension, Join, LogicalPlan, Operator};
 use std::sync::Arc;
 
-/// The node of a join as of this event time; None: as of now, with a table that has this primary key.
+/// Builds a temporal join node as of the event time `left_time`. If that is None, joins the newest row for each primary
+/// key `key`.
 pub fn node(
     join: Join,
     left_time: Option<Column>,

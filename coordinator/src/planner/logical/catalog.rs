@@ -1,7 +1,6 @@
-//! What a file's DDL declares: tables, views, models, functions. Names are case-sensitive, as in Flink.
+//! The catalog of a file's DDL: tables, views, models and functions. Names are case-sensitive, as in Flink.
 //!
-//! Whether a connector exists and takes its options is not decided here: options stay text until lowering parses
-//! them as those of a source or of a sink.
+//! Connectors and their options are not validated here: options remain strings until lowering parses them for a source or a sink.
 
 use super::models::Declared;
 use super::udf::Functions;
@@ -15,8 +14,7 @@ use ef_proto::schema::{Field, Schema};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Everything declared so far, by name. Models and functions have a name space each, tables and views one
-/// together.
+/// All objects declared so far, by name. Models and functions each have their own namespace; tables and views share one.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     pub tables: BTreeMap<String, Arc<Table>>,
@@ -28,11 +26,11 @@ pub struct Catalog {
     pub zone: Option<String>,
 }
 
-/// A `CREATE TABLE`.
+/// A table declared by `CREATE TABLE`.
 #[derive(Clone, Debug)]
 pub struct Table {
     pub name: String,
-    /// In declared order.
+    /// The columns, in declared order.
     pub columns: Vec<Column>,
     pub watermark: Option<Watermark>,
     /// Empty without a `PRIMARY KEY … NOT ENFORCED`.
@@ -40,16 +38,16 @@ pub struct Table {
     pub partitioned_by: Vec<String>,
     /// The `WITH` map as written.
     pub options: BTreeMap<String, String>,
-    /// The place of the statement.
+    /// The position of the statement.
     pub span: Span,
-    /// The place of each option's key.
+    /// The position of each option's key.
     pub option_places: BTreeMap<String, Span>,
 }
 
 #[derive(Clone, Debug)]
 pub struct Column {
     pub field: Field,
-    /// How written values are fitted to the length of the type.
+    /// How values are truncated or padded to the declared length when written.
     pub fit: Fit,
     pub kind: ColumnKind,
 }
@@ -67,12 +65,12 @@ pub enum ColumnKind {
     Proctime,
 }
 
-/// `WATERMARK FOR column AS expr`.
+/// A table's `WATERMARK FOR column AS expr` clause.
 #[derive(Clone, Debug)]
 pub struct Watermark {
     /// A column of the table, of any kind except Proctime.
     pub column: String,
-    /// Over physical and metadata columns (unqualified names), of the column's type.
+    /// An expression of the column's type over physical and metadata columns (unqualified names).
     pub expr: Expr,
     /// The delay when the expression is `column` (0) or `column - INTERVAL …`.
     pub delay_ms: Option<i64>,
@@ -84,7 +82,7 @@ impl Watermark {
     }
 }
 
-/// A `CREATE VIEW`: its plan, analysed when it was created, so that errors point there.
+/// A view declared by `CREATE VIEW`. Its plan is analysed at the declaration, so that errors point there.
 #[derive(Clone, Debug)]
 pub struct View {
     pub plan: Arc<LogicalPlan>,
@@ -119,12 +117,12 @@ impl Table {
         Schema::new(self.columns.iter().filter(written).map(|column| column.field.clone()).collect())
     }
 
-    /// An error about one of the options; the table's place where the option is missing.
+    /// An error at the position of the option, or of the table if the option is missing.
     pub fn option_error(&self, error: OptionError) -> PlannerError {
         PlannerError::new(error.message, self.place_of(&error.key))
     }
 
-    /// The place of an option in the text, or of the table if it lacks the option.
+    /// The position of an option in the SQL, or of the table if it lacks the option.
     pub fn place_of(&self, option: &str) -> Span {
         *self.option_places.get(option).unwrap_or(&self.span)
     }
@@ -158,7 +156,7 @@ impl Table {
 /// Marks columns of type TIMESTAMP(0) in the logical plan.
 pub const WHOLE_SECONDS: &str = "whole seconds";
 
-/// A table as DataFusion's planner sees it. Takes no filters: the source operator only reads.
+/// A table as a DataFusion table source. Filters are not pushed down into it: the source operator only reads.
 #[derive(Debug)]
 pub struct PlannerTable {
     pub table: Arc<Table>,

@@ -1,4 +1,4 @@
-//! `TO_CHANGELOG` and `FROM_CHANGELOG` in the logical plan: what a row does to the one before it, as a column, and back.
+//! Logical plan node for `TO_CHANGELOG` and `FROM_CHANGELOG`, which convert the row kind to a column and back.
 
 use crate::planner::text::error::Span;
 use datafusion_common::{DFSchema, DFSchemaRef, DataFusionError, Result};
@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Direction {
-    /// The rows of a changelog become plain ones, with the column in front. Kinds without a word are left out.
+    /// Changelog rows become insert-only rows, with the row kind as the first column. Row kinds without a mapping are dropped.
     To,
-    /// Plain rows become the rows of a changelog, without the column.
+    /// Insert-only rows become changelog rows, and the row kind column is removed.
     From,
 }
 
@@ -26,7 +26,7 @@ pub struct ChangelogNode {
     /// The column's value for each kind of row. In FROM_CHANGELOG several values may mean one kind.
     pub words: Vec<(RowKind, String)>,
     pub schema: DFSchemaRef,
-    /// The place of the call.
+    /// The position of the call.
     pub span: Span,
 }
 

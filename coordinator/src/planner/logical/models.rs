@@ -4,12 +4,12 @@ use super::nodes::TableOperator;
 use ef_proto::plan::{Bins, Change, Learn, Learner, Model, OperatorKind, Predict, Publish, Score};
 use ef_proto::schema::{DataType, Field};
 
-/// A `CREATE MODEL`.
+/// A model declared by `CREATE MODEL`.
 #[derive(Clone, Debug)]
 pub struct Declared {
-    /// Without METADATA outputs.
+    /// The model, without its METADATA outputs.
     pub model: Model,
-    /// None: the model is a file.
+    /// How to score with the model from the registry. None if the model is a file.
     pub scoring: Option<Scoring>,
     /// The learner's settings. None: the provider is not `learn`.
     pub training: Option<Training>,
@@ -23,13 +23,13 @@ pub struct Training {
     pub publish: Publish,
 }
 
-/// `ML_PREDICT` with a model of the registry. Its arguments are the model's inputs, then the split keys; without keys the inputs
-/// decide.
+/// `ML_PREDICT` with a model from the registry. Its arguments are the model's inputs, then the split keys. Without
+/// split keys, the inputs are used as keys.
 #[derive(Clone, Debug)]
 pub struct Scoring {
-    /// Without its columns.
+    /// The operator, without its argument columns.
     pub score: Score,
-    /// With METADATA outputs.
+    /// All outputs, including the METADATA ones.
     pub outputs: Vec<Field>,
 }
 
@@ -37,7 +37,7 @@ pub struct Scoring {
 #[derive(Debug)]
 pub struct Learning(pub Learn);
 
-/// The first step of `ML_DRIFT`.
+/// The first step of `ML_DRIFT`, which assigns each input value to a bin.
 #[derive(Debug)]
 pub struct Binning {
     pub bins: Bins,
@@ -51,7 +51,7 @@ pub struct Detecting {
     pub added: Field,
 }
 
-/// `ML_PREDICT` with a file, with one argument for each declared input.
+/// `ML_PREDICT` with a model file. It has one argument for each declared input.
 impl TableOperator for Model {
     fn function(&self) -> &'static str {
         "ML_PREDICT"
@@ -106,7 +106,7 @@ impl TableOperator for Learning {
     fn make(&self, mut args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind {
         let mut keys = args.split_off(self.0.model.inputs.len());
         let label = self.0.label.map(|_| keys.remove(0));
-        // The one model of a job never expires.
+        // Without keys there is a single model, which never expires.
         let ttl_ms = ttl_ms.filter(|_| !keys.is_empty());
         OperatorKind::Learn(Learn { args, label, keys, ttl_ms, ..self.0.clone() })
     }

@@ -16,7 +16,7 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// The clock of a window TVF.
+/// The time attribute of a window TVF: event time or processing time.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum TimeAttribute {
     /// A column of the input that carries a watermark.
@@ -43,9 +43,9 @@ pub struct WindowTvf {
     /// `PARTITION BY` of a SESSION; empty for the others.
     pub partition_by: Vec<Column>,
     pub schema: DFSchemaRef,
-    /// The place of the call.
+    /// The position of the call.
     pub span: Span,
-    /// The time zone whose clocks windows over TIMESTAMP_LTZ follow. None: UTC.
+    /// The time zone to which windows over TIMESTAMP_LTZ are aligned. None: UTC.
     pub zone: Option<String>,
 }
 
@@ -68,8 +68,8 @@ impl WindowTvf {
             _ => return Err(DataFusionError::Plan(format!("`{}` is not a timestamp", time.column().name))),
         };
         let zone = zone.filter(|_| ltz);
-        // Windows are counted in milliseconds, whatever the resolution of the time column. In a zone's time the bounds are
-        // what its clocks show, as in Flink.
+        // Window bounds have millisecond precision, whatever that of the time column. With a time zone the bounds are
+        // local times, as in Flink.
         let types = bound_types(ltz, zone.is_some());
         let added = WINDOW_COLUMNS.iter().zip(types).map(|(name, ty)| ArrowField::new(*name, ty.to_arrow(), false));
         let schema = append(input.schema(), added.collect())?;
@@ -114,7 +114,7 @@ impl UserDefinedLogicalNodeCore for WindowTvf {
     }
 
     fn prevent_predicate_push_down_columns(&self) -> HashSet<String> {
-        // A session's windows depend on every row of their key: only whole keys may be filtered out below it.
+        // Session windows depend on every row of their key, so only predicates on the partition keys may be pushed down.
         let partition: HashSet<&str> = self.partition_by.iter().map(|c| c.name.as_str()).collect();
         let session = matches!(self.window, Window::Session { .. });
         let first_added = self.window_start_index();
@@ -160,33 +160,33 @@ impl PartialOrd for WindowTvf {
     }
 }
 
-/// A table function that is one operator. It takes no updates, and passes rows on with all their columns, so that their
-/// event time and their windows stay, unless it has a [`TableOperator::time_arg`].
+/// A table function that maps to a single operator. It accepts no updates and forwards all input columns, so rows keep
+/// their event time and windows unless it has a [`TableOperator::time_arg`].
 pub trait TableOperator: fmt::Debug + Send + Sync {
-    /// The name in SQL.
+    /// The function's name in SQL.
     fn function(&self) -> &'static str;
 
-    /// The type to which an argument is cast. None: it keeps its own.
+    /// The type to which an argument is cast. None: no cast.
     fn arg_type(&self, _arg: usize) -> Option<&DataType> {
         None
     }
 
-    /// The argument that is the event time of its rows. None: they keep the time attributes that they have.
+    /// The argument that becomes the event time of the output. None: the input's time attributes are preserved.
     fn time_arg(&self) -> Option<usize> {
         None
     }
 
-    /// Whether a column may become NULL. `arg`: its first position among the arguments.
+    /// Whether the operator may set an input column to NULL. `arg` is the column's first position among the arguments, if any.
     fn may_null(&self, _arg: Option<usize>) -> bool {
         false
     }
 
-    /// The columns that it appends.
+    /// The columns that the operator appends.
     fn added(&self) -> &[Field] {
         &[]
     }
 
-    /// `args`: the positions of [`OperatorNode::args`] in its input. `ttl_ms`: the time to live of its state.
+    /// Builds the operator. `args` are the input positions of [`OperatorNode::args`], and `ttl_ms` is the state TTL.
     fn make(&self, args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind;
 }
 
@@ -199,7 +199,7 @@ pub struct OperatorNode {
     /// The columns that the call names.
     pub args: Vec<Column>,
     pub schema: DFSchemaRef,
-    /// The place of the call.
+    /// The position of the call.
     pub span: Span,
 }
 
@@ -225,7 +225,7 @@ impl OperatorNode {
         self.args.iter().map(|column| self.input.schema().index_of_column(column)).collect()
     }
 
-    /// The operator, whatever the positions of its arguments are.
+    /// The operator with dummy argument positions, for comparisons.
     fn kind(&self) -> OperatorKind {
         self.operator.make((0..self.args.len()).collect(), None)
     }
@@ -253,7 +253,7 @@ impl UserDefinedLogicalNodeCore for OperatorNode {
     }
 
     fn prevent_predicate_push_down_columns(&self) -> HashSet<String> {
-        // State depends on the rows before: none may be filtered out below it.
+        // A stateful operator depends on all earlier rows, so no predicate may be pushed down past it.
         let free = if self.kind().has_state() { 0 } else { self.input.schema().fields().len() };
         self.schema.fields().iter().skip(free).map(|f| f.name().clone()).collect()
     }
@@ -297,7 +297,7 @@ impl PartialOrd for OperatorNode {
     }
 }
 
-/// The input's columns and these, unqualified; a name that is taken gets the suffix 0 (Flink's rule).
+/// Appends unqualified columns to a schema. A name that is already taken gets the suffix 0 (Flink's rule).
 fn append(input: &DFSchema, added: Vec<ArrowField>) -> Result<DFSchemaRef> {
     let mut taken: HashSet<String> = input.fields().iter().map(|field| field.name().clone()).collect();
     let mut fields: Vec<_> = input.iter().map(|(qualifier, field)| (qualifier.cloned(), field.clone())).collect();
@@ -311,7 +311,7 @@ fn append(input: &DFSchema, added: Vec<ArrowField>) -> Result<DFSchemaRef> {
     Ok(Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?))
 }
 
-/// The input columns that a node needs: its own, and those that it passes on.
+/// The input columns that a node needs: those it reads itself and those it forwards.
 pub fn below(output_columns: &[usize], mut needed: Vec<usize>, input_width: usize) -> Vec<usize> {
     needed.extend(output_columns.iter().filter(|i| **i < input_width));
     needed.sort_unstable();
@@ -320,7 +320,7 @@ pub fn below(output_columns: &[usize], mut needed: Vec<usize>, input_width: usiz
 }
 
 pub fn columns(exprs: Vec<Expr>) -> Result<Vec<Column>> {
-    // Rewrites may wrap a column in its own name again.
+    // Optimizer rules may wrap a column in an alias with its own name.
     let column = |expr: Expr| match expr.unalias() {
         Expr::Column(column) => Ok(column),
         other => Err(DataFusionError::Internal(format!("`{other}` where a column was expected"))),

@@ -1,5 +1,5 @@
-//! `MATCH_RECOGNIZE` in the logical plan: a node over the columns that a match reads. Its conditions and measures are expressions
-//! over items, which have a schema of their own; DataFusion's rules do not see them.
+//! Logical plan node for `MATCH_RECOGNIZE`. Its conditions and measures are expressions over items (the values read
+//! from matched rows), which have their own schema, so DataFusion's rules do not see them.
 
 use super::nodes::{self, TimeAttribute};
 use crate::planner::text::error::Span;
@@ -23,9 +23,9 @@ pub enum Read {
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct Pattern {
     pub variables: Vec<Variable>,
-    /// A column for each item.
+    /// The schema of the items, with one column per item.
     pub items: DFSchemaRef,
-    /// Over the items.
+    /// The MEASURES, as expressions over the items.
     pub measures: Vec<Expr>,
     pub skip: Skip,
     pub skip_variable: Option<usize>,
@@ -40,12 +40,12 @@ pub struct Variable {
     pub condition: Option<Expr>,
 }
 
-/// The value of the input that an item reads.
+/// A value that a pattern reads from the matched rows.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ReadItem {
     pub variable: Option<usize>,
     pub read: Read,
-    /// None: COUNT(*).
+    /// The column that is read. None for COUNT(*).
     pub column: Option<Column>,
     /// The aggregate over the rows, and whether it is DISTINCT.
     pub function: Option<(Arc<AggregateUDF>, bool)>,
@@ -58,7 +58,7 @@ pub struct Tie {
     pub nulls_first: bool,
 }
 
-/// The keys, then the measures.
+/// The plan node of `MATCH_RECOGNIZE`. It outputs the partition keys, then the measures.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct MatchNode {
     pub input: Arc<LogicalPlan>,
@@ -73,7 +73,7 @@ pub struct MatchNode {
 }
 
 impl MatchNode {
-    /// Measures that are the time of the match: its last row's.
+    /// Whether a measure is the match's time attribute, which is the time of its last row.
     pub fn is_time(&self, measure: usize) -> bool {
         let Expr::Column(item) = &self.pattern.measures[measure] else { return false };
         let Ok(item) = self.pattern.items.index_of_column(item) else { return false };
@@ -102,7 +102,7 @@ impl UserDefinedLogicalNodeCore for MatchNode {
         columns.cloned().map(Expr::Column).collect()
     }
 
-    /// A match depends on every row of its key.
+    /// No predicate may be pushed down, because a match depends on every row of its key.
     fn prevent_predicate_push_down_columns(&self) -> HashSet<String> {
         self.schema.fields().iter().map(|field| field.name().clone()).collect()
     }

@@ -12,7 +12,7 @@ const PLAN_DEPTH_MAX: usize = 1_000;
 
 const PLAN_NODES_MAX: usize = 20_000;
 
-/// Refuses an expression that will have many more parts than it is `written` with.
+/// Rejects an expression that expands to many more nodes than its `written` form has.
 pub fn expression(expr: &Expr, written: &Expr) -> Result<(), PlannerError> {
     let ((written, _), (_, made)) = (size(written), size(expr));
     if made > PARTS_MAX.max(written.saturating_mul(16)) { Err(too_large(span_of(expr))) } else { Ok(()) }
@@ -48,7 +48,8 @@ fn copies(expr: &Expr, at: usize) -> usize {
     }
 }
 
-/// Refuses a plan that views and WITH have made too deep, or too large: each of them doubles what it reads twice.
+/// Rejects a plan that is too deep or too large after views and WITH are inlined. Each reference copies the view's
+/// plan, so the size can grow exponentially.
 pub fn plan(plan: &LogicalPlan, statement: Span) -> Result<(), PlannerError> {
     fn fits(plan: &LogicalPlan, depth: usize, nodes: &mut usize) -> bool {
         *nodes += 1;

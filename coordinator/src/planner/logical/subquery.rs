@@ -1,6 +1,5 @@
-//! `(SELECT …)` as a value. DataFusion turns it into a join if it knows that the subquery has at most one row. Otherwise
-//! an aggregate that stands for "the only row" is put above it, which lowering translates to an operator that fails on a
-//! second row.
+//! Scalar subqueries. DataFusion turns one into a join if it knows that the subquery has at most one row. Otherwise the
+//! subquery is wrapped in an "only row" aggregate, which lowering translates to an operator that fails on a second row.
 
 use arrow_schema::DataType as Arrow;
 use datafusion_common::tree_node::{Transformed, TreeNode};
@@ -18,7 +17,7 @@ static ONLY: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| {
     Arc::new(AggregateUDF::from(Only { signature }))
 });
 
-/// Sees to it that each scalar subquery has one row.
+/// Ensures that each scalar subquery returns at most one row.
 pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan> {
     let of_node = |node: LogicalPlan| {
         let resolved = node.map_expressions(|expr| {
@@ -34,7 +33,7 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan> {
     Ok(plan.transform_up_with_subqueries(of_node)?.data)
 }
 
-/// One at most, whatever the tables have.
+/// Whether the plan returns at most one row for any input.
 pub fn has_one_row(plan: &LogicalPlan) -> bool {
     plan.max_rows().is_some_and(|rows| rows <= 1)
 }
@@ -54,7 +53,7 @@ fn only_row(subquery: Subquery) -> Result<Subquery> {
     Ok(Subquery { subquery: Arc::new(plan), ..subquery })
 }
 
-/// The value of the only row of each key, if that is what the aggregate stands for.
+/// The aggregate's argument, if this is the "only row" aggregate of a scalar subquery.
 pub fn value(aggregate: &Aggregate) -> Option<&Expr> {
     fn argument(expr: &Expr) -> Option<&Expr> {
         match expr {

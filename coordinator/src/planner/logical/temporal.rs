@@ -1,5 +1,5 @@
-//! `JOIN t FOR SYSTEM_TIME AS OF o.ts AS v ON …` where `t` has versions: a separate node of the logical plan, because no
-//! condition may move below it.
+//! Temporal join, `JOIN t FOR SYSTEM_TIME AS OF o.ts AS v ON …` on a versioned table `t`. It is a separate plan node,
+//! because no predicate may be pushed down past it.
 
 use super::nodes;
 use crate::planner::text::error::Span;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub enum Versions {
     /// The version at the row's event time. The columns: the event time, and the start of each version.
     ByTime(Column, Column),
-    /// The newest row of each primary key. Without a key all rows count.
+    /// The newest row of each primary key. Without a key, all rows are joined.
     Newest(Vec<Column>),
 }
 
@@ -29,14 +29,14 @@ impl Versions {
     }
 }
 
-/// The columns of the left side, then those of the version.
+/// The plan node of a temporal join. It outputs the left side's columns, then those of the joined version.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TemporalNode {
     pub left: Arc<LogicalPlan>,
     pub right: Arc<LogicalPlan>,
-    /// Rows without a version stay.
+    /// LEFT JOIN: rows without a matching version are kept.
     pub outer: bool,
-    /// Equal pairs, of the left side and of the right one.
+    /// The equi-join keys, as pairs of left and right expressions.
     pub on: Vec<(Expr, Expr)>,
     pub versions: Versions,
     /// Further conditions for a pair of rows.

@@ -1,7 +1,7 @@
-//! Time attributes: whether a column of a plan still carries the watermark of a source, or the clock.
+//! Time attributes: whether a column of a plan is still a source's event time, or processing time.
 //!
 //! A column keeps its attribute through renames, filters, views, UNION ALL and joins. A window function moves it to
-//! `window_time`; an aggregate keeps only a window's time that it groups by.
+//! `window_time`; an aggregate keeps only a `window_time` that it groups by.
 
 use super::catalog::{ColumnKind, PlannerTable};
 use super::nodes::{OperatorNode, TimeAttribute, WindowTvf};
@@ -78,11 +78,11 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<Attribute, String> 
         LogicalPlan::Aggregate(aggregate) => match aggregate.group_expr.get(index) {
             Some(group) if is_window_time(group, &aggregate.input) => expression(group, &aggregate.input),
             Some(_) => {
-                Err(format!("`{name}` is no time attribute behind a GROUP BY; window_time of a window would be"))
+                Err(format!("`{name}` is not a time attribute after a GROUP BY; window_time of a window would be"))
             }
             None => Err("an aggregate carries no watermark".into()),
         },
-        LogicalPlan::Distinct(_) => Err(format!("`{name}` is no time attribute behind a DISTINCT")),
+        LogicalPlan::Distinct(_) => Err(format!("`{name}` is not a time attribute after a DISTINCT")),
         LogicalPlan::Extension(extension) => {
             if let Some(tvf) = extension.node.as_any().downcast_ref::<WindowTvf>() {
                 let start = tvf.window_start_index();
@@ -92,7 +92,7 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<Attribute, String> 
                         TimeAttribute::Processing(_) => Attribute::Processing,
                     }),
                     Some(_) => Err(format!("`{name}` is a window's bound; its time attribute is window_time")),
-                    None => Err(format!("behind a window function the time attribute is window_time, not `{name}`")),
+                    None => Err(format!("after a window function the time attribute is window_time, not `{name}`")),
                 };
             }
             if let Some(node) = extension.node.as_any().downcast_ref::<MatchNode>() {
@@ -101,7 +101,7 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<Attribute, String> 
                     (true, TimeAttribute::Event(_)) => Ok(Attribute::Event),
                     (true, TimeAttribute::Processing(_)) => Ok(Attribute::Processing),
                     (false, _) => {
-                        Err(format!("behind MATCH_RECOGNIZE the time attribute is MATCH_ROWTIME(), not `{name}`"))
+                        Err(format!("after MATCH_RECOGNIZE the time attribute is MATCH_ROWTIME(), not `{name}`"))
                     }
                 };
             }
@@ -109,20 +109,20 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<Attribute, String> 
                 && let Some(time) = node.operator.time_arg().map(|arg| &node.args[arg])
             {
                 let other = || {
-                    format!("behind {} the time attribute is `{}`, not `{name}`", node.operator.function(), time.name)
+                    format!("after {} the time attribute is `{}`, not `{name}`", node.operator.function(), time.name)
                 };
                 return (name == time.name).then_some(Attribute::Event).ok_or_else(other);
             }
             match passing(extension.node.as_any()) {
                 Some((input, passed)) if index < passed => attribute(input, index),
-                _ => Err(format!("`{name}` is no time attribute")),
+                _ => Err(format!("`{name}` is not a time attribute")),
             }
         }
-        _ => Err(format!("`{name}` is no time attribute")),
+        _ => Err(format!("`{name}` is not a time attribute")),
     }
 }
 
-/// The column of time that rows are sorted by first: the one order that a stream can have. Others may sort rows of equal time.
+/// The time attribute that a sort orders by first, which is the only order a stream supports. Further sort keys may break ties.
 pub fn order(sort: &Sort) -> Option<(usize, Attribute)> {
     let (by, others) = sort.expr.split_first()?;
     let Expr::Column(column) = &by.expr else { return None };
@@ -131,14 +131,14 @@ pub fn order(sort: &Sort) -> Option<(usize, Attribute)> {
     (others.is_empty() || time == Attribute::Event).then_some((index, time))
 }
 
-/// Another order.
+/// The error for an ORDER BY that does not start with a time attribute.
 pub fn no_order(span: Span) -> PlannerError {
-    let hint = "accepted: ORDER BY the column of a WATERMARK, ascending, and others behind it; ORDER BY … LIMIT n; all rows \
-                of a stream leave as they come: sort what was written";
+    let hint = "accepted: ORDER BY the column of a WATERMARK, ascending, optionally followed by other columns; ORDER BY \
+     … LIMIT n; otherwise a stream emits rows as they arrive: sort the output afterwards";
     PlannerError::new("ORDER BY without LIMIT is not supported", span).hint(hint)
 }
 
-/// The input of a node that passes columns on, and how many.
+/// For a node that forwards input columns, returns its input and the number of forwarded columns.
 fn passing(node: &dyn Any) -> Option<(&LogicalPlan, usize)> {
     let called = node.downcast_ref::<OperatorNode>().map(|node| (&*node.input, node.input.schema().fields().len()));
     let joined = node.downcast_ref::<TemporalNode>().map(|node| (&*node.left, node.left.schema().fields().len()));
@@ -150,7 +150,7 @@ fn expression(expr: &Expr, input: &LogicalPlan) -> Result<Attribute, String> {
     match expr {
         Expr::Column(column) => match input.schema().index_of_column(column) {
             Ok(index) => attribute(input, index),
-            Err(_) => Err(format!("`{}` is no time attribute", column.name)),
+            Err(_) => Err(format!("`{}` is not a time attribute", column.name)),
         },
         Expr::Alias(alias) => expression(&alias.expr, input),
         Expr::ScalarFunction(call) if call.func == LIBRARY.scalars[Builtin::CurrentTimestamp.name()] => {

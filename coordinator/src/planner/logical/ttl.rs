@@ -5,7 +5,7 @@ use datafusion_expr::{Expr, Extension, LogicalPlan, UserDefinedLogicalNodeCore};
 use std::fmt;
 use std::sync::Arc;
 
-/// The rows of an input with a time of their own.
+/// Wraps an input in a node that carries its state TTL.
 pub fn node(input: LogicalPlan, ms: i64) -> LogicalPlan {
     LogicalPlan::Extension(Extension { node: Arc::new(TtlNode { input: Arc::new(input), ms }) })
 }

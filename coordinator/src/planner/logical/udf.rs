@@ -21,7 +21,7 @@ use ef_proto::schema::{DataType, Field};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// By lower-case name: function names are case-insensitive.
+/// User-defined functions by lower-case name, since function names are case-insensitive.
 pub type Functions = BTreeMap<String, Arc<Function>>;
 
 /// The prefix of a user-defined function's name in a rewritten query. Without it the name could be one of DataFusion's.
@@ -33,22 +33,22 @@ pub struct Function {
     pub name: String,
     pub form: Form,
     pub arguments: Vec<DataType>,
-    /// The type of the value; a table function has an array of rows.
+    /// The result type. For a table function it is an array of rows.
     pub result: DataType,
-    /// An aggregate that takes rows back.
+    /// Whether the function is an aggregate that supports retraction.
     pub retracts: bool,
     /// The name by which workers find the function.
     pub reference: String,
     pub module: Arc<Vec<u8>>,
 }
 
-/// `AS 'file.wasm'`, or `AS 'file.wasm#function'` where the module has it under another name.
+/// Loads a function declared with `AS 'file.wasm'`, or `AS 'file.wasm#function'` if its name in the module differs.
 pub fn create(files: &dyn ModelInspector, name: &Name, source: &Name) -> Result<Function, PlannerError> {
     let upper = name.text.to_uppercase();
     let taken = names::known_names().contains(&upper) && !names::yields(&upper);
     if taken {
         let error = PlannerError::new(format!("function `{}` is there already", name.text), name.span);
-        return Err(error.hint("accepted: a name that no function of the language has"));
+        return Err(error.hint("accepted: a name that no built-in function has"));
     }
     let wrong = |message: String| PlannerError::new(message, source.span);
     let (path, wanted) = match source.text.rsplit_once('#') {
@@ -61,7 +61,7 @@ pub fn create(files: &dyn ModelInspector, name: &Name, source: &Name) -> Result<
     let by_name = |wanted: &str| declared.iter().find(|function| function.name.eq_ignore_ascii_case(wanted));
     let found = match (by_name(wanted.unwrap_or(&name.text)), declared.as_slice()) {
         (Some(found), _) => found,
-        // A module with one function needs no name for it.
+        // If the module has only one function, its name need not match.
         (None, [only]) if wanted.is_none() => only,
         _ => {
             let names: Vec<&str> = declared.iter().map(|function| function.name.as_str()).collect();
@@ -91,7 +91,7 @@ pub fn create(files: &dyn ModelInspector, name: &Name, source: &Name) -> Result<
     })
 }
 
-/// `DOUBLE, STRING`; with names `(word STRING, length INT)`.
+/// Parses a type list: `DOUBLE, STRING`, or `(word STRING, length INT)` if `named`.
 fn types(text: &str, named: bool) -> Result<Vec<Field>, String> {
     let read = || -> Result<Vec<Field>, ParserError> {
         let mut parser = Parser::new(&Flink).try_with_sql(text)?;
@@ -141,7 +141,7 @@ pub fn aggregate(name: &str, functions: &Functions) -> Option<Arc<AggregateUDF>>
     Some(Arc::new(AggregateUDF::from(Own::new(name, function))))
 }
 
-/// Sees through a call in a logical plan.
+/// The user-defined function behind a call in a logical plan, if any.
 pub fn of_scalar(function: &ScalarUDF) -> Option<&Function> {
     function.inner().downcast_ref::<Own>().map(|own| own.function.as_ref())
 }
@@ -152,7 +152,7 @@ pub fn of_aggregate(function: &AggregateUDF) -> Option<&Function> {
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Own {
-    /// The name in the call. DataFusion adds an alias if a function returns another name than it was called by.
+    /// The name in the call. DataFusion adds an alias if a function's name differs from the name it was called by.
     name: String,
     function: Arc<Function>,
     signature: Signature,
@@ -167,7 +167,7 @@ impl Own {
         Own { name: name.into(), function: function.clone(), signature }
     }
 
-    /// The declared types, if the given types are implicitly cast to them.
+    /// The declared argument types, if the given types can be implicitly cast to them.
     fn coerced(&self, given: &[Arrow]) -> Result<Vec<Arrow>> {
         let given = given.iter().map(closed).collect::<Result<Vec<_>>>()?;
         let wanted = &self.function.arguments;
@@ -224,7 +224,7 @@ impl AggregateUDFImpl for Own {
     }
 }
 
-/// The error for a function in a place where its form is not allowed.
+/// The error for a scalar, aggregate or table function used where that kind is not allowed.
 pub fn misplaced(function: &Function, at: Span) -> PlannerError {
     let name = &function.name;
     let (what, accepted) = match function.form {

@@ -23,16 +23,16 @@ use std::fmt;
 use std::hash::Hash;
 use std::sync::Arc;
 
-/// The name of the column that holds the array or the number of times, below the node only.
+/// The name of the node's internal input column, which holds the array or the repeat count.
 const ARRAY: &str = "__ef_unnested";
 
 const ACCEPTED: &str =
     "accepted: FROM t CROSS JOIN UNNEST(t.items) AS u (item), or LEFT JOIN UNNEST(…) AS u (item) ON TRUE";
 
-/// UNNEST as a table.
+/// The placeholder table that represents an UNNEST until the join is resolved.
 #[derive(Debug)]
 pub struct Items {
-    /// Over columns of the tables to the left.
+    /// The array or map to unnest, as an expression over the tables to the left.
     array: Expr,
     numbered: bool,
     schema: SchemaRef,
@@ -45,7 +45,7 @@ impl TableSource for Items {
     }
 }
 
-/// The scan of the table that stands for UNNEST.
+/// Builds the scan of the placeholder table for an UNNEST.
 pub fn scan(array: Expr, numbered: bool, span: Span) -> Result<LogicalPlan> {
     let ty = closed(&array.get_type(&DFSchema::empty())?)?;
     let Some(mut fields) = Unnest::items(&ty).filter(|fields| !fields.is_empty()) else {
@@ -58,7 +58,7 @@ pub fn scan(array: Expr, numbered: bool, span: Span) -> Result<LogicalPlan> {
     LogicalPlanBuilder::scan("UNNEST", Arc::new(Items { array, numbered, schema, span }), None)?.build()
 }
 
-/// These columns of a plan, each row so many times.
+/// Projects `columns` and repeats each row `times` times.
 pub fn repeated(plan: LogicalPlan, mut columns: Vec<Expr>, times: Expr, span: Span) -> Result<LogicalPlan> {
     columns.push(times.alias(ARRAY));
     let input = LogicalPlanBuilder::from(plan).project(columns)?.build()?;
@@ -66,7 +66,7 @@ pub fn repeated(plan: LogicalPlan, mut columns: Vec<Expr>, times: Expr, span: Sp
     Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
 }
 
-/// Makes nodes of all joins over UNNEST.
+/// Replaces each join with an UNNEST by an `UnnestNode`.
 pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
     let resolved = plan.transform_up_with_subqueries(|plan| match plan {
         LogicalPlan::Join(join) if items_of(&join.right).is_some() => node(join).map(Transformed::yes),
@@ -89,7 +89,7 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
     }
 }
 
-/// The UNNEST that a side of a join scans, below aliases and projections.
+/// The UNNEST that a join input scans, looking through aliases and projections.
 fn items_of(plan: &LogicalPlan) -> Option<&Items> {
     match plan {
         LogicalPlan::SubqueryAlias(alias) => items_of(&alias.input),
@@ -135,12 +135,12 @@ fn node(join: Join) -> Result<LogicalPlan> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct UnnestNode {
     pub input: Arc<LogicalPlan>,
-    /// The last column of the input.
+    /// The column to unnest, which is the last column of the input.
     array: Column,
     added: Vec<(Option<TableReference>, FieldRef)>,
-    /// A row without items comes once, with NULLs.
+    /// LEFT JOIN: a row without items is emitted once, with NULLs.
     pub outer: bool,
-    /// The last column is the number of the item, from 1.
+    /// WITH ORDINALITY: the last column is the item's position, starting at 1.
     pub numbered: bool,
     pub schema: DFSchemaRef,
     pub span: Span,

@@ -31,7 +31,7 @@ pub fn mark(column: ast::Expr) -> ast::Expr {
     build::call(Ident::with_quote('`', NAME), vec![column])
 }
 
-/// The function of [`mark`].
+/// Resolves the marker function of [`mark`].
 pub fn by_name(name: &str) -> Option<Arc<ScalarUDF>> {
     (name == NAME).then(|| OF_TABLE.clone())
 }
@@ -68,11 +68,12 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan> {
             },
         }
     })?;
-    // Marks that are left belong to LATERAL, which reads columns of the tables before it.
+    // Any remaining marks belong to LATERAL, which reads columns of the preceding tables.
     Ok(resolved.data.transform_up_with_subqueries(|node| unmark(node, None))?.data)
 }
 
-/// A sort by a table's own column, which is selected for it. The columns that leave then: without it.
+/// If a sort uses a table's own (qualified) copy of a common column, adds that column to the projection. Also returns
+/// the original output columns, which do not include it.
 fn sorted(node: LogicalPlan) -> Result<(LogicalPlan, Option<Vec<Expr>>)> {
     let LogicalPlan::Sort(sort) = &node else { return Ok((node, None)) };
     let LogicalPlan::Projection(projection) = sort.input.as_ref() else { return Ok((node, None)) };
@@ -107,7 +108,7 @@ fn marked(expr: &Expr) -> Option<&Expr> {
     }
 }
 
-/// Columns in the place of their marks. `schema`: of the rows that the node reads, or the query around it; None: all marks go.
+/// Replaces marks by columns. `schema` is that of the node's input or of the enclosing query; None removes all marks.
 fn unmark(node: LogicalPlan, schema: Option<&DFSchema>) -> Result<Transformed<LogicalPlan>> {
     let own_of = |column: &Column| Some(own(column)).filter(|own| schema.is_some_and(|schema| schema.has_column(own)));
     let names = NamePreserver::new(&node);
@@ -117,7 +118,7 @@ fn unmark(node: LogicalPlan, schema: Option<&DFSchema>) -> Result<Transformed<Lo
             let column = match marked(&expr) {
                 None => return Ok(Transformed::no(expr)),
                 Some(Expr::Column(column)) => Expr::Column(own_of(column).unwrap_or_else(|| column.clone())),
-                // It may be one of a query further outside.
+                // The column may belong to a query further out.
                 Some(Expr::OuterReferenceColumn(_, column))
                     if schema.is_some_and(|schema| !schema.has_column(column)) =>
                 {
@@ -126,7 +127,7 @@ fn unmark(node: LogicalPlan, schema: Option<&DFSchema>) -> Result<Transformed<Lo
                 Some(Expr::OuterReferenceColumn(field, column)) => {
                     Expr::OuterReferenceColumn(field.clone(), own_of(column).unwrap_or_else(|| column.clone()))
                 }
-                // A field of a column.
+                // The mark is on a field of a ROW column.
                 Some(other) => other.clone(),
             };
             Ok(Transformed::yes(column))
@@ -136,7 +137,7 @@ fn unmark(node: LogicalPlan, schema: Option<&DFSchema>) -> Result<Transformed<Lo
     Ok(Transformed::yes(node.data.recompute_schema()?))
 }
 
-/// The table's own column, beside the common one.
+/// The name of a table's own copy of a column, as opposed to the merged common column.
 fn own(column: &Column) -> Column {
     Column::new_unqualified(format!("{} alone", column.flat_name()))
 }
@@ -178,6 +179,6 @@ impl ScalarUDFImpl for OfTable {
     }
 
     fn invoke_with_args(&self, _args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        Err(DataFusionError::Internal("the mark of a column is no value".into()))
+        Err(DataFusionError::Internal("the marker of a column cannot be evaluated".into()))
     }
 }

@@ -1,4 +1,4 @@
-//! Window functions that are no aggregates for DataFusion's planner. It never runs them.
+//! Declares the non-aggregate window functions to DataFusion's planner, which never runs them.
 
 use arrow_schema::{DataType, Field, FieldRef};
 use datafusion_common::{Result, plan_err};

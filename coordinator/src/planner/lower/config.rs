@@ -15,20 +15,20 @@ use ef_store::options::{self, Reference};
 use std::collections::BTreeMap;
 
 const DURATION: &str = "a duration like '200 ms', '5 s', '10 min', '1 h'";
-const COUNT: &str = "a whole number greater than 0";
+const COUNT: &str = "an integer greater than 0";
 const MODE: &str = "'streaming', 'batch' or 'automatic'";
 const REFERENCE: &str = "env:NAME or file:PATH; a secret itself does not belong into SQL";
 
 pub const RUNTIME_MODE: &str = "execution.runtime-mode";
 
-/// Events of changelogs may come more than once.
+/// The option that declares that changelog sources may deliver duplicate events.
 const EVENTS_DUPLICATE: &str = "table.exec.source.cdc-events-duplicate";
 
 /// All keys with the check of their values, except those that `job_config` reads.
 const KEYS: &[(&str, fn(&str) -> bool, &str)] = &[
     (RUNTIME_MODE, is_mode, MODE),
     ("parallelism.default", is_count, COUNT),
-    ("pipeline.max-parallelism", is_max_parallelism, "a whole number from 1 to 32768"),
+    ("pipeline.max-parallelism", is_max_parallelism, "an integer from 1 to 32768"),
     ("pipeline.name", is_text, "a name"),
     ("state.backend", is_backend, "'memory' or 'rocksdb'"),
     (options::ACCESS_KEY, is_reference, REFERENCE),
@@ -39,7 +39,7 @@ const KEYS: &[(&str, fn(&str) -> bool, &str)] = &[
     (options::REQUEST_TIMEOUT, is_duration, DURATION),
     (options::RETRY_TIMEOUT, is_duration, DURATION),
     (options::SECRET_KEY, is_reference, REFERENCE),
-    ("table.exec.async-lookup.buffer-capacity", is_capacity, "a whole number from 1 to 100000"),
+    ("table.exec.async-lookup.buffer-capacity", is_capacity, "an integer from 1 to 100000"),
     ("table.exec.async-lookup.output-mode", is_output_mode, "'ORDERED', or 'ALLOW_UNORDERED', which is ordered too"),
     ("table.exec.async-lookup.timeout", is_duration, DURATION),
     ("table.exec.sink.not-null-enforcer", is_enforcer, "'ERROR' or 'DROP'"),
@@ -50,7 +50,8 @@ const KEYS: &[(&str, fn(&str) -> bool, &str)] = &[
     ("worker.memory", is_memory, MEMORY_ACCEPTED),
 ];
 
-/// A size that is too small only fails where it is used, in `efctl run`: jobs of a cluster have had it without effect.
+/// Accepts any size. One that is too small fails only in `efctl run`, where it is used: existing cluster jobs may set
+/// it without effect.
 fn is_memory(text: &str) -> bool {
     parse_state_memory(text, 0).is_some() || parse_memory_bytes(text).is_some()
 }
@@ -59,7 +60,7 @@ fn is_memory(text: &str) -> bool {
 #[derive(Debug, PartialEq)]
 pub struct Settings {
     pub name: String,
-    /// This is the part of a divided job that a site runs.
+    /// Whether the plan is the part of a divided job that runs at a site.
     pub at_site: bool,
     pub parallelism: u32,
     pub max_parallelism: u16,
@@ -67,17 +68,17 @@ pub struct Settings {
     pub idle_timeout_ms: Option<u64>,
     /// `'execution.runtime-mode'`: how event time advances at the end of the input. None: each table's default.
     pub progress: Option<Progress>,
-    /// Events of a changelog may come more than once: the last row of each PRIMARY KEY counts.
+    /// Changelog events may be duplicated, so only the last row of each PRIMARY KEY counts.
     pub events_duplicate: bool,
-    /// The tier of operators that no table places.
+    /// The tier for operators whose placement no table determines.
     pub tier: Option<Tier>,
-    /// Defaults for looked-up tables without these options: keys in one request, and its timeout.
+    /// Defaults for lookup tables that do not set these options: keys per request, and request timeout.
     pub lookup_capacity: u32,
     pub lookup_timeout_ms: u64,
 }
 
 impl Settings {
-    /// The file's SET options over the caller's defaults.
+    /// Parses the file's SET options, with the caller's options as defaults.
     pub fn parse(config: &BTreeMap<String, Setting>, options: &PlanOptions) -> Result<Settings, PlannerError> {
         for (key, Setting { value, span }) in config {
             if job_config::KEYS.contains(&key.as_str()) {
@@ -86,7 +87,7 @@ impl Settings {
             // Unknown options are ignored, as in Flink: see `notices`.
             let Some((_, accepts, expected)) = KEYS.iter().find(|(known, ..)| known == key) else { continue };
             if !accepts(value.trim()) {
-                // A value in place of a reference may be the secret itself: neither it nor its line is shown.
+                // A value that is not a secret reference may be the secret itself, so show neither the value nor its line.
                 let (found, span) = match *expected {
                     REFERENCE => ("something else".into(), Span::UNKNOWN),
                     _ => (format!("'{value}'"), *span),
@@ -104,7 +105,7 @@ impl Settings {
         let duration = |key: &str| get(key).and_then(parse_duration_ms).filter(|ms| *ms > 0);
         let set: Option<u32> = get("parallelism.default").and_then(|n| n.parse().ok());
         let at_site = options.cut.as_ref().is_some_and(|cut| !cut.is_top());
-        // The caller's parallelism is for the top tier.
+        // The caller's parallelism applies only to the top tier.
         let asked = options.parallelism.filter(|_| !at_site);
         let settings = Settings {
             name: get("pipeline.name").unwrap_or(&options.name).to_string(),
@@ -238,9 +239,9 @@ fn is_zone(text: &str) -> bool {
     Zone::parse(text).is_ok()
 }
 
-/// Defaults for jobs with bridges. While the link is down and its log is full, a job that writes to a bridge waits, and
-/// so do its checkpoints: that must not fail the job. The part of a job at a site never gives up, because no one
-/// restarts it there, and it keeps its checkpoints at the site.
+/// Applies defaults for jobs with bridges. While the link is down and its log is full, a job that writes to a bridge
+/// blocks, and so do its checkpoints; that must not fail the job. A job's part at a site never stops retrying, because
+/// no user restarts it there, and it stores its checkpoints at the site.
 pub fn for_sites(config: &mut BTreeMap<String, String>, operators: &[Operator], at_site: bool) {
     if at_site {
         config.retain(|key, _| !job_config::is_for_the_top(key));

@@ -1,10 +1,9 @@
-//! Optimised logical plans → the operator graph, in steps. [`relation`] translates the nodes of the plans to the
-//! operators of one [`graph`], each once for the whole job. [`place`] cuts out the part of one place if the job is
-//! divided, and chooses the workers. [`spread`] adds subtasks, exchanges and the two phases of window aggregates. SQL
-//! that the runtime does not support is rejected here by name; nothing else may fail.
+//! Lowers optimised logical plans to the operator graph, in steps. [`relation`] translates the plan nodes to the
+//! operators of one [`graph`], each once for the whole job. [`place`] extracts the part of one tier and site if the job
+//! is divided, and chooses the workers. [`spread`] adds subtasks, exchanges and the two phases of window aggregates.
+//! SQL that the runtime does not support is rejected here by name; nothing else may fail.
 //!
-//! Operator ids follow from the first step alone ([`graph::id`]), so that parallelism, places and SET options do not
-//! change them.
+//! Operator ids depend only on the first step ([`graph::id`]), so that parallelism, placement and SET options do not change them.
 
 pub mod config;
 pub mod graph;
@@ -29,14 +28,14 @@ use relation::sink::Sinks;
 use relation::source::Sources;
 use std::collections::BTreeMap;
 
-/// A bound file as one place runs it.
+/// The lowered plan of one part of a job.
 pub struct Lowered {
     pub plan: Plan,
     /// The tiers that run parts of the job.
     pub tiers: Vec<Tier>,
-    /// Between the parts.
+    /// The bridges between the parts.
     pub bridges: Bridges,
-    /// The meaning of each stateful operator, at all places.
+    /// The meaning of each stateful operator, for all parts of the job.
     pub meanings: Meanings,
 }
 
@@ -44,7 +43,7 @@ pub fn lower(bound: Bound, options: &PlanOptions) -> Result<Lowered, PlannerErro
     let settings = config::Settings::parse(&bound.config, options)?;
     if bound.inserts.is_empty() {
         let what = "nothing to run: the file has no INSERT INTO statement and no final SELECT";
-        // The output of DESCRIBE and SHOW.
+        // Include the output of DESCRIBE and SHOW in the error.
         let shown: String = bound.notices.iter().map(|notice| format!("{notice}\n")).collect();
         return Err(PlannerError::new(format!("{shown}{what}"), Span::UNKNOWN));
     }
@@ -94,7 +93,7 @@ pub fn lower(bound: Bound, options: &PlanOptions) -> Result<Lowered, PlannerErro
     for (node, parallelism) in sources.parallelisms() {
         overrides.entry(ids[node.0]).or_insert(parallelism);
     }
-    // Other places apply the overrides of their own operators.
+    // Overrides for operators in other parts of the job are applied there.
     overrides.retain(|id, _| part.ids.contains(id) || !ids.contains(id));
     let (operators, edges) = spread::spread(&part.graph, &part.ids, &part.constraints, &settings, &overrides)?;
     let mut config = config::normalised(bound.config);

@@ -1,4 +1,4 @@
-//! From SQL text to plans: golden explain texts, what is shared, what keeps its id, what is rejected.
+//! Tests lowering from SQL to plans: golden EXPLAIN output, shared operators, stable ids, and rejected queries.
 
 mod cut;
 mod edits;
@@ -123,7 +123,7 @@ fn into(columns: &str, query: &str) -> String {
 }
 
 #[test]
-fn nexmark_plans_are_as_the_golden_files_say() {
+fn nexmark_plans_match_golden_files() {
     golden(
         "q0",
         &into(
@@ -151,7 +151,7 @@ fn nexmark_plans_are_as_the_golden_files_say() {
 }
 
 #[test]
-fn sensor_plans_are_as_the_golden_files_say() {
+fn sensor_plans_match_golden_files() {
     let windowed = |window: &str| {
         format!(
             "{SENSOR} SELECT device_id, window_start, window_end, COUNT(*) AS n, AVG(`value`) AS mean, \
@@ -315,7 +315,7 @@ fn late_rows_reach_their_table_with_its_columns() {
 }
 
 #[test]
-fn event_time_looks_ahead_over_inputs_that_end_unless_the_mode_or_a_late_table_says_otherwise() {
+fn bounded_inputs_look_ahead_unless_mode_or_late_table_forbids() {
     let plan = |mode: &str, more: &str| {
         let sql = format!(
             "{mode} CREATE TABLE s (k STRING, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'filesystem', \
@@ -349,7 +349,7 @@ fn event_time_looks_ahead_over_inputs_that_end_unless_the_mode_or_a_late_table_s
 }
 
 #[test]
-fn what_late_rows_need_is_no_column_of_other_queries() {
+fn columns_for_late_rows_do_not_affect_other_queries() {
     let tables = "CREATE TABLE s (k STRING, ts TIMESTAMP(3), v DOUBLE, WATERMARK FOR ts AS ts) WITH ('connector' = 'filesystem', \
                   'path' = 's', 'format' = 'json', 'late.table' = 'late'); \
                   CREATE TABLE late (ts TIMESTAMP(3), v DOUBLE) WITH ('connector' = 'print'); \
@@ -460,9 +460,9 @@ fn only_the_fields_that_are_read_are_decoded() {
     assert_eq!(plan.validate(), Ok(()));
 }
 
-/// DataFusion's planner takes more stack a level than a worker does, so it gets more than a test's thread has.
+/// Runs on a larger stack than a test thread's, because DataFusion's planner uses more stack per level than a worker.
 #[test]
-fn a_chain_too_long_for_a_workers_stack_is_refused_with_its_place() {
+fn too_deep_expression_is_refused_with_its_position() {
     let chain = |terms: u32| {
         let chain: Vec<String> = (0..terms).map(|i| format!("`value` > {i}")).collect();
         format!("{SENSOR}{}", into("v DOUBLE", &format!("SELECT `value` FROM nab WHERE {}", chain.join(" OR "))))

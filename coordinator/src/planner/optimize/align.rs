@@ -1,6 +1,6 @@
-//! Casts dates beside timestamps to timestamps of the same precision, which is Flink's least common type. DataFusion
-//! would choose nanoseconds, which end in 2262 and differ from the types of sinks. Also casts decimals beside doubles to
-//! doubles, where DataFusion would choose a decimal, which lacks their range.
+//! Casts dates mixed with timestamps to timestamps of the same precision, which is Flink's least common type.
+//! DataFusion would choose nanoseconds, which end in 2262 and differ from the types of sinks. Also casts decimals mixed
+//! with doubles to doubles, where DataFusion would choose a decimal, which lacks their range.
 
 use crate::planner::contract::edition::{Edition, since};
 use arrow_schema::{DataType as Arrow, TimeUnit};
@@ -10,7 +10,7 @@ use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::utils::merge_schema;
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, Operator, cast};
 
-/// The branches of CASE and the arguments of COALESCE, GREATEST and LEAST in a whole plan.
+/// Aligns the types of CASE branches and of COALESCE, GREATEST and LEAST arguments in a whole plan.
 pub fn plan(plan: LogicalPlan) -> Result<LogicalPlan> {
     let aligned = plan.transform_up_with_subqueries(|plan| {
         let schema = merge_schema(&plan.inputs());
@@ -75,7 +75,7 @@ fn compared(expr: &mut Expr) -> Vec<&mut Expr> {
     }
 }
 
-/// Casts decimals beside a FLOAT or DOUBLE, and FLOATs beside a decimal.
+/// If the operands mix decimals and floating-point numbers, casts the decimals and FLOATs to DOUBLE.
 fn as_doubles(places: Vec<&mut Expr>, schema: &DFSchema) -> bool {
     let types: Vec<Option<Arrow>> = places.iter().map(|place| place.get_type(schema).ok()).collect();
     let has = |wanted: fn(&Arrow) -> bool| types.iter().flatten().any(wanted);

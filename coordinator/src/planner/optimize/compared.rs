@@ -1,4 +1,4 @@
-//! `EXISTS`, `IN`, `ANY` and `ALL` as scalar subqueries, with SQL's three values.
+//! Rewrites `EXISTS`, `IN`, `ANY` and `ALL` to scalar subqueries, with SQL's three-valued logic.
 
 use crate::planner::contract::edition::{Edition, since};
 use crate::planner::functions::LIBRARY;
@@ -24,7 +24,7 @@ pub fn is_left_over(expr: &Expr) -> bool {
     has_subquery(expr) || expr.contains_outer()
 }
 
-/// `NOT IN` with a correlated subquery.
+/// Whether the expression is a `NOT IN` with a correlated subquery.
 pub fn excludes(expr: &Expr) -> bool {
     let reads_outside = |found: &InSubquery| !found.subquery.subquery.all_out_ref_exprs().is_empty();
     match expr {
@@ -37,8 +37,8 @@ pub fn excludes(expr: &Expr) -> bool {
     }
 }
 
-/// `EXISTS` or `IN` with a correlated aggregate without keys: it has a row even if there is nothing to aggregate, which
-/// DataFusion's semi joins lack.
+/// Whether the expression is `EXISTS` or `IN` over a correlated aggregate without keys. Such an aggregate has a row
+/// even for empty input, which DataFusion's semi joins miss.
 pub fn has_total(expr: &Expr) -> bool {
     let is_total = |node: &LogicalPlan| match node {
         LogicalPlan::Aggregate(aggregate) => {
@@ -54,8 +54,8 @@ pub fn has_total(expr: &Expr) -> bool {
     subquery.subquery.exists(is_total).unwrap_or(false) && since(Edition::Second)
 }
 
-/// The condition of a WHERE, to which NULL is as good as FALSE. Unless `all`, subqueries that are conditions of their own become
-/// `EXISTS`, of which DataFusion makes semi joins and anti joins.
+/// Rewrites a WHERE condition, in which NULL acts like FALSE. Unless `all`, subqueries that are top-level conjuncts
+/// become `EXISTS`, which DataFusion turns into semi joins and anti joins.
 pub fn condition(expr: Expr, outer: &DFSchema, all: bool) -> Result<Expr> {
     fn inside(expr: Expr, outer: &DFSchema, whole: bool) -> Result<Expr> {
         match expr {
@@ -74,7 +74,7 @@ pub fn condition(expr: Expr, outer: &DFSchema, all: bool) -> Result<Expr> {
                 }
                 other => value(not(other), outer),
             },
-            // DataFusion handles such a subquery if it is a condition on its own.
+            // DataFusion handles such a subquery if it is a top-level conjunct.
             own @ (Expr::Exists(_) | Expr::InSubquery(_)) if whole && !has_total(&own) && !excludes(&own) => Ok(own),
             Expr::InSubquery(InSubquery { expr, subquery, negated }) if whole || !negated => {
                 let items = items(&subquery.subquery)?;
@@ -88,7 +88,7 @@ pub fn condition(expr: Expr, outer: &DFSchema, all: bool) -> Result<Expr> {
                 let pair = compared(&expr, op, outer)?;
                 let is_all = quantifier == SetQuantifier::All;
                 let rows = filtered(&items, if is_all { pair.is_not_true() } else { pair })?;
-                // DataFusion loses columns that a subquery with a name reads outside.
+                // Use a plain EXISTS only if uncorrelated, because DataFusion loses the outer references of an aliased subquery.
                 if subquery.subquery.all_out_ref_exprs().is_empty() {
                     return Ok(Expr::Exists(Exists::new(rows, is_all)));
                 }
@@ -101,7 +101,7 @@ pub fn condition(expr: Expr, outer: &DFSchema, all: bool) -> Result<Expr> {
     if all { value(expr, outer) } else { inside(expr, outer, true) }
 }
 
-/// An expression whose subqueries are all scalar ones.
+/// Rewrites all subqueries of an expression to scalar ones.
 pub fn value(expr: Expr, outer: &DFSchema) -> Result<Expr> {
     let replaced = expr.transform_up(|expr| {
         let (found, negated) = match expr {
@@ -132,7 +132,7 @@ fn opposite(op: Operator) -> Result<Operator> {
     })
 }
 
-/// TRUE or FALSE: whether the subquery has a row.
+/// A never-NULL expression for whether the subquery has a row.
 fn exists(subquery: &LogicalPlan) -> Result<Expr> {
     let one = LIBRARY.aggregates["max"].call(vec![lit(1)]).alias("__row");
     let plan = LogicalPlanBuilder::from(subquery.clone()).aggregate(Vec::<Expr>::new(), vec![one])?.build()?;
@@ -157,7 +157,7 @@ fn any(expr: &Expr, subquery: &LogicalPlan, op: Operator, outer: &DFSchema) -> R
     }
 }
 
-/// The subquery with a name that no column of the query around it has.
+/// Renames the subquery's column, so that it cannot clash with a column of the outer query.
 fn items(subquery: &LogicalPlan) -> Result<LogicalPlan> {
     let Some(column) = subquery.schema().columns().into_iter().next() else {
         return not_impl_err!("a subquery without a column");
@@ -173,7 +173,7 @@ fn item() -> Expr {
     Expr::Column(Column::new(Some(ITEMS), ITEM))
 }
 
-/// The comparison with an item, as the subquery sees it.
+/// The comparison of `expr` with an item of the subquery, in which `expr`'s columns are outer references.
 fn compared(expr: &Expr, op: Operator, outer: &DFSchema) -> Result<Expr> {
     let outside = expr.clone().transform_up(|expr| match expr {
         Expr::Column(column) => {

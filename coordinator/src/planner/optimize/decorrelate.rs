@@ -1,10 +1,11 @@
-//! Joins in place of subqueries that DataFusion's rules do not support or translate incorrectly: those correlated by
-//! other conditions than `=`; `EXISTS`, `IN`, `ANY` and `ALL` as values or inside `OR`; and correlated `NOT IN`.
+//! Decorrelates into joins the subqueries that DataFusion's rules do not support or translate incorrectly: those
+//! correlated by conditions other than `=`; `EXISTS`, `IN`, `ANY` and `ALL` as values or inside `OR`; and correlated
+//! `NOT IN`.
 //!
-//! A subquery is evaluated once for each combination of the outer columns that it reads, its domain. The domain is
-//! joined with the table below the subquery, every operator above passes its columns on, and the outer query is joined
-//! with the result by these columns. [`compared`] has replaced all other subqueries by scalar ones before. A `LATERAL`
-//! table is such a subquery, of which all rows are joined.
+//! A subquery is evaluated once for each distinct combination of the outer columns that it reads, called its domain.
+//! The domain is joined with the subquery's input table, every later operator forwards the domain's columns, and the
+//! outer query is joined with the result on these columns. [`compared`] has already rewritten all other subqueries to
+//! scalar ones. A `LATERAL` table is handled the same way, but all of its rows are joined.
 
 use super::compared;
 use crate::planner::contract::edition::{Edition, since};
@@ -19,7 +20,7 @@ use datafusion_expr::{
     Distinct, Expr, ExprSchemable, Join, LogicalPlan, LogicalPlanBuilder, Operator, binary_expr, lit, when,
 };
 
-/// `all`: also conditions of which DataFusion makes semi joins and anti joins where it can.
+/// Replaces subqueries by joins. With `all`, this includes conditions that DataFusion could turn into semi joins and anti joins.
 pub fn plan(plan: LogicalPlan, all: bool) -> Result<LogicalPlan> {
     let mut count = 0;
     let replaced = plan.transform_up_with_subqueries(|node| {
@@ -29,7 +30,8 @@ pub fn plan(plan: LogicalPlan, all: bool) -> Result<LogicalPlan> {
             LogicalPlan::Aggregate(aggregate) => aggregate.input.clone(),
             LogicalPlan::Join(join) => {
                 count += 1;
-                // Others read the query around this one, where a table may have the name of one to the left here.
+                // Only LATERAL reads the left side. Other outer references belong to the enclosing query, even if a
+                // table there has the same name.
                 let domain = match is_lateral(&join.right) {
                     true => Domain::of(&join.right, &join.left, count)?,
                     false => None,
@@ -43,7 +45,7 @@ pub fn plan(plan: LogicalPlan, all: bool) -> Result<LogicalPlan> {
             return Ok(Transformed::no(node));
         }
         let mut joined = input.as_ref().clone();
-        // DataFusion makes no joins of subqueries in an aggregate: its input computes them as columns.
+        // DataFusion does not decorrelate subqueries in an aggregate, so compute them as columns of its input.
         let (is_aggregate, mut below) = (matches!(node, LogicalPlan::Aggregate(_)), Vec::new());
         let names = NamePreserver::new(&node);
         let mut replace = |expr: Expr| -> Result<Expr> {
@@ -52,7 +54,8 @@ pub fn plan(plan: LogicalPlan, all: bool) -> Result<LogicalPlan> {
                 Expr::ScalarSubquery(subquery) => {
                     count += 1;
                     let Some(domain) = Domain::of(&subquery.subquery, &input, count)? else {
-                        // The query further outside finds its columns in a join.
+                        // The subquery refers to a query further out. Turn it into a join, where that query will
+                        // resolve its columns.
                         if !subquery.subquery.all_out_ref_exprs().is_empty() {
                             let name = format!("__value_{count}");
                             let right = valued(subquery.subquery.as_ref().clone(), &name, vec![])?;
@@ -111,7 +114,7 @@ fn is_lateral(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// A plan that is not too large: each domain has the query around its subquery once more.
+/// Checks the plan's size limit, because each domain contains another copy of the outer query.
 fn fitting(plan: LogicalPlan) -> Result<LogicalPlan> {
     size::plan(&plan, Span::UNKNOWN)?;
     Ok(plan)
@@ -135,14 +138,14 @@ fn has(plan: &LogicalPlan, is_wanted: fn(&Expr) -> bool) -> Result<bool> {
     Ok(has)
 }
 
-/// False: a subquery inside of another one has read a column of the query around both.
+/// Whether the node's inputs have all columns that it uses. False if a nested subquery has read a column of the outermost query.
 fn has_its_columns(node: &LogicalPlan) -> bool {
     let schema = merge_schema(&node.inputs());
     schema.fields().is_empty()
         || node.expressions().iter().flat_map(Expr::column_refs).all(|column| schema.has_column(column))
 }
 
-/// Whether DataFusion's rules have done with all subqueries of the plan.
+/// Whether DataFusion's rules have correctly removed all subqueries of the plan.
 pub fn is_done(before: &LogicalPlan, after: &LogicalPlan) -> Result<bool> {
     let reads_outside = has(before, compared::excludes)?;
     let mut is_done = true;
@@ -161,7 +164,7 @@ pub fn is_done(before: &LogicalPlan, after: &LogicalPlan) -> Result<bool> {
     Ok(is_done)
 }
 
-/// NOT IN between windows: lowering takes their start and end out of the keys, and joins each window once.
+/// Whether this is a NOT IN between windowed inputs. Lowering removes the window bounds from its keys and joins window by window.
 fn has_windows(join: &Join) -> bool {
     let is_window = |node: &LogicalPlan| match node {
         LogicalPlan::Extension(extension) => extension.node.as_any().is::<WindowTvf>(),
@@ -171,15 +174,15 @@ fn has_windows(join: &Join) -> bool {
     join.on.len() > 2 && has(&join.left) && has(&join.right)
 }
 
-/// Different values of the outer columns that a subquery reads.
+/// The distinct values of the outer columns that a correlated subquery reads.
 struct Domain {
-    /// The outer columns, and the names that they have here, which no other column has.
+    /// The outer columns, each with its unique name in the domain.
     columns: Vec<(Column, String)>,
     plan: LogicalPlan,
 }
 
 impl Domain {
-    /// None: the subquery reads no column of `outer`.
+    /// The subquery's domain, or None if it reads no column of `outer`.
     fn of(subquery: &LogicalPlan, outer: &LogicalPlan, number: usize) -> Result<Option<Domain>> {
         let mut columns: Vec<(Column, String)> = Vec::new();
         for expr in subquery.all_out_ref_exprs() {
@@ -199,7 +202,7 @@ impl Domain {
         Ok(Some(Domain { columns, plan }))
     }
 
-    /// The outer rows with the subquery's value.
+    /// Joins the outer rows with the subquery. Returns the plan and the expression for the subquery's value.
     fn join(&self, outer: LogicalPlan, subquery: &LogicalPlan, number: usize) -> Result<(LogicalPlan, Expr)> {
         let plan = self.lift(subquery, true)?;
         let name = format!("__value_{number}");
@@ -211,7 +214,7 @@ impl Domain {
         Ok((joined.build()?, Expr::Column(Column::new_unqualified(name))))
     }
 
-    /// A join whose right side reads columns of the left one.
+    /// Decorrelates a LATERAL join, whose right side reads columns of the left side.
     fn join_rows(&self, join: &Join) -> Result<LogicalPlan> {
         if !matches!(join.join_type, JoinType::Inner | JoinType::Left) {
             return not_impl_err!("a {} JOIN with LATERAL", join.join_type);
@@ -244,7 +247,7 @@ impl Domain {
         plan.all_out_ref_exprs().iter().any(is_own)
     }
 
-    /// The expression with the domain's columns in the place of the outer ones.
+    /// Replaces the outer references in an expression by the domain's columns.
     fn resolve(&self, expr: Expr, schema: &DFSchema) -> Result<Expr> {
         let keys = self.keys(schema)?;
         let resolved = expr.transform_up(|expr| match &expr {
@@ -257,8 +260,8 @@ impl Domain {
         Ok(resolved.data)
     }
 
-    /// The rows of a plan for each row of the domain: the plan's columns, then the domain's. `is_value`: no row is as good as one
-    /// of NULLs.
+    /// Rewrites a plan to produce its rows for each row of the domain: the plan's columns, then the domain's.
+    /// `is_value` means that a missing row is equivalent to a row of NULLs.
     fn lift(&self, plan: &LogicalPlan, is_value: bool) -> Result<LogicalPlan> {
         if !self.reads(plan) {
             return LogicalPlanBuilder::from(plan.clone()).cross_join(self.plan.clone())?.build();
@@ -320,7 +323,7 @@ impl Domain {
         }
     }
 
-    /// An aggregate without keys has a row even if there is nothing to aggregate.
+    /// Lifts an aggregate without keys, which must have a row for each domain row even if there is nothing to aggregate.
     fn lift_total(
         &self,
         grouped: LogicalPlan,
@@ -354,7 +357,7 @@ impl Domain {
             let value = Expr::Column(column.clone());
             match empty.is_null() {
                 true => Ok(value),
-                // Such an aggregate, like COUNT, is never NULL itself.
+                // An aggregate like COUNT is never NULL itself, so NULL means that the input was empty.
                 false => {
                     let value = when(value.clone().is_null(), lit(empty)).otherwise(value)?;
                     Ok(value.alias_qualified(column.relation, column.name))
@@ -381,7 +384,7 @@ impl Domain {
         self.ordered(joined, plan)
     }
 
-    /// Both sides have their rows for each row of the domain, and meet by it.
+    /// Lifts both sides of a join, and also joins them on the domain's columns.
     fn lift_both(&self, join: &Join, plan: &LogicalPlan) -> Result<LogicalPlan> {
         if matches!(join.join_type, JoinType::Right | JoinType::Full) {
             return not_impl_err!(
@@ -414,7 +417,7 @@ impl Domain {
         equal.chain(join.filter.clone()).map(|condition| self.resolve(condition, domain)).collect()
     }
 
-    /// The columns of the lifted plan, then those of the domain.
+    /// Reorders the lifted plan's columns: those of the original plan, then those of the domain.
     fn ordered(&self, lifted: LogicalPlan, plan: &LogicalPlan) -> Result<LogicalPlan> {
         let columns = plan.schema().columns().into_iter().map(Expr::Column);
         let exprs: Vec<Expr> = columns.chain(self.keys(lifted.schema())?).collect();
@@ -422,7 +425,7 @@ impl Domain {
     }
 }
 
-/// The first column of a subquery under this name, and others.
+/// Projects the subquery's first column as `name`, followed by `others`.
 fn valued(plan: LogicalPlan, name: &str, mut others: Vec<Expr>) -> Result<LogicalPlan> {
     let Some(value) = plan.schema().columns().into_iter().next() else {
         return not_impl_err!("a subquery without a column");

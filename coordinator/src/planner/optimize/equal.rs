@@ -1,8 +1,8 @@
-//! Which conditions of a join become its keys: `=`, or else `IS NOT DISTINCT FROM`.
+//! Chooses which conditions of a join become its keys: `=`, or else `IS NOT DISTINCT FROM`.
 //!
-//! DataFusion's rule for it also decides whether NULL is equal to NULL, once for all keys of a join. Other rules add keys later,
-//! and join the inputs of several joins in another order, so that `=` would match NULLs, or `IS NOT DISTINCT FROM` would not. So
-//! the second half of that rule comes last, when nothing moves any more.
+//! DataFusion's rule for this also decides, once for all keys of a join, whether NULL equals NULL. Other rules later
+//! add keys and reorder joins, so that `=` would match NULLs, or `IS NOT DISTINCT FROM` would not. Therefore `IS NOT
+//! DISTINCT FROM` keys are extracted last, after all other rules have run.
 
 use crate::planner::contract::edition::{Edition, since};
 use datafusion_common::tree_node::Transformed;
@@ -12,7 +12,7 @@ use datafusion_optimizer::extract_equijoin_predicate::ExtractEquijoinPredicate;
 use datafusion_optimizer::optimizer::ApplyOrder;
 use datafusion_optimizer::{OptimizerConfig, OptimizerRule};
 
-/// Makes keys of `=` alone.
+/// An optimizer rule that extracts join keys only from `=` conditions.
 #[derive(Debug, Default)]
 pub struct ExtractEqual(ExtractEquijoinPredicate);
 
@@ -42,7 +42,7 @@ impl OptimizerRule for ExtractEqual {
     }
 }
 
-/// Makes keys of `IS NOT DISTINCT FROM` where a join has no others.
+/// Extracts `IS NOT DISTINCT FROM` keys for joins that have no other keys.
 pub fn finish(plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<LogicalPlan> {
     let finished = plan.transform_up_with_subqueries(|node| match &node {
         LogicalPlan::Join(join) if join.on.is_empty() => ExtractEquijoinPredicate::new().rewrite(node, config),

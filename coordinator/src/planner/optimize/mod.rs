@@ -35,10 +35,11 @@ pub fn analyze(plan: LogicalPlan) -> Result<LogicalPlan> {
     Analyzer::new().execute_and_check(align::plan(plan)?, &OPTIONS, |_, _| {})
 }
 
-/// The plan for lowering. If DataFusion's rules leave a subquery, [`decorrelate`] replaces it by joins first. `local`:
-/// the session's time zone is not UTC, so that DataFusion must not evaluate casts between local times and instants.
+/// Optimises the plan for lowering. If DataFusion's rules leave a subquery, [`decorrelate`] replaces it by joins first.
+/// `local` means that the session's time zone is not UTC, so DataFusion must not evaluate casts between local times and
+/// instants.
 pub fn optimize(plan: LogicalPlan, local: bool) -> Result<LogicalPlan> {
-    // A second owner would make the rules copy each node of the plan.
+    // Avoid cloning the plan if possible: shared ownership would make the rules copy every node.
     if !decorrelate::has_subquery(&plan)? {
         return by_rules(plan, local);
     }
@@ -94,7 +95,7 @@ pub static OPTIONS: LazyLock<Arc<ConfigOptions>> = LazyLock::new(|| {
     Arc::new(options)
 });
 
-/// An expression with the casts that its types need, and with its constants.
+/// Coerces the types of an expression and folds its constants.
 pub fn typed(expr: Expr, schema: &DFSchemaRef) -> datafusion_common::Result<Expr> {
     size::expression(&expr, &expr)?;
     let expr = align::expr(expr, schema)?;

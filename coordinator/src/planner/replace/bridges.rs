@@ -1,4 +1,4 @@
-//! The bridges between the parts of a divided job. All places plan the same bridges.
+//! The bridges between the parts of a divided job. All coordinators plan the same bridges.
 
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
@@ -12,17 +12,17 @@ pub type Bridges = BTreeMap<OperatorId, Bridge>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bridge {
-    /// NOT NULL: the job would fail if rows of an older text came without a value for it.
+    /// The bridge's columns. NOT NULL means that the job would fail if rows of an earlier revision had no value for the column.
     pub columns: Schema,
     /// The origins of its rows, each with the target tier.
     pub from: BTreeSet<String>,
     /// The tables that its rows reach.
     pub tables: BTreeSet<String>,
-    /// The sites that send its rows. A new text may change them without replacing the bridge.
+    /// The sites that send rows over the bridge. A new revision may change them without replacing the bridge.
     pub place: Constraint,
 }
 
-/// Whether two places agree on what is sent between them. Never 0.
+/// A hash of the bridges' ids and columns, to check that parent and site agree on what is sent. Never 0.
 pub fn fingerprint(bridges: &Bridges) -> u64 {
     let column = |field: &Field| format!("{}: {}", field.name, field.ty);
     let bridge = |(id, bridge): (&OperatorId, &Bridge)| {
@@ -31,8 +31,8 @@ pub fn fingerprint(bridges: &Bridges) -> u64 {
     hash_bytes(bridges.iter().map(bridge).collect::<Vec<_>>().join("\n").as_bytes()).max(1)
 }
 
-/// Whether a new bridge replaces an old one: it feeds all remaining tables of the old one, and no other old bridge feeds
-/// them. A table more or less makes no difference.
+/// Whether a new bridge continues an old one: it feeds all remaining tables of the old one, and no other old bridge
+/// feeds them. Adding or removing a table makes no difference.
 pub fn goes_on(old: (&Bridges, &Bridge), new: (&Bridges, &Bridge)) -> bool {
     let ((all_old, old), (all_new, new)) = (old, new);
     let meets = |a: &Bridge, b: &Bridge| a.from == b.from && !a.tables.is_disjoint(&b.tables);
@@ -40,7 +40,7 @@ pub fn goes_on(old: (&Bridges, &Bridge), new: (&Bridges, &Bridge)) -> bool {
     meets(old, new) && (old.tables == new.tables || alone(all_old, new) && alone(all_new, old))
 }
 
-/// The bridges of an old text, with the ids of the new operators that continue the old ones.
+/// The bridges of the old revision, with operator ids replaced by those of the new operators that inherit their state.
 pub fn inherited(mut old: Bridges, heirs: &[Heir]) -> Bridges {
     for bridge in old.values_mut() {
         let heir =
@@ -50,9 +50,9 @@ pub fn inherited(mut old: Bridges, heirs: &[Heir]) -> Bridges {
     old
 }
 
-/// Bridges of a new text that continue an old one under another id: new id → old id.
+/// Maps the ids of new bridges that continue an old bridge under a different id to that old id.
 pub fn continued(old: &Bridges, new: &Bridges) -> BTreeMap<OperatorId, OperatorId> {
-    // The operator that its rows come from has another id, and is the only one between the same ends.
+    // The producing operator has a new id, but the bridge is the only one with the same origin and target tables.
     let only = |of: &Bridges, other: &Bridges, bridge: &Bridge| {
         let same = |(id, one): &(&OperatorId, &Bridge)| {
             !other.contains_key(id) && one.from == bridge.from && one.tables == bridge.tables

@@ -1,11 +1,11 @@
-//! Decides which operator of a new text continues with which state of the old text, by the meaning of the state. Pure.
+//! Decides which operator of a new revision inherits which state of the old one, by comparing the meaning of the state. No I/O.
 //!
-//! An operator's id depends on everything before it, so the smallest change gives it another id. Its state still fits if
-//! it does the same (kind, window, clock) with the same keys of the same tables. For windows and GROUP BY this holds for
-//! each aggregate: aggregates that both texts have continue, and new ones start with the rows after the change. A
-//! changed WHERE below them applies from the change on, if the results reach the same table; otherwise it is another
-//! query. Operators that store rows (joins, Top-N, OVER) need the same columns and conditions as before. State that fits
-//! two operators equally well is not used.
+//! An operator's id depends on everything upstream, so the smallest change gives it another id. Its state still fits if
+//! it does the same (kind, window, clock) with the same keys of the same tables. For windows and GROUP BY this is
+//! decided per aggregate: aggregates in both revisions continue, and new ones start with the rows after the change. A
+//! changed upstream WHERE applies from the change on, if the results reach the same table; otherwise it is a different
+//! query. Operators that store rows (joins, Top-N, OVER) need the same columns and conditions as before. State that
+//! fits two operators equally well is not used.
 
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{Aggregate, Heir, Plan};
@@ -16,29 +16,30 @@ use std::ops::Range;
 
 pub type Meanings = BTreeMap<OperatorId, Meaning>;
 
-/// Names of the columns of operators.
+/// The output column names of operators, by operator id.
 pub type ColumnNames = BTreeMap<OperatorId, Vec<String>>;
 
-/// Programs keep it in their state directories, so a new field needs `#[serde(default)]`.
+/// Describes what an operator's state contains, independently of the operator's id. Standalone binaries store it in
+/// their state directories, so a new field needs `#[serde(default)]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meaning {
     /// The operator's function, without its keys and aggregates.
     pub what: String,
     /// The inputs by the origin of their rows.
     pub inputs: BTreeMap<String, Input>,
-    /// Its output: so many keys, then its aggregates, then what completes this number of columns.
+    /// The output layout: `keys` key columns, then the aggregates in `parts`, then further columns up to a total of `columns`.
     pub keys: usize,
     pub parts: Vec<Part>,
     pub columns: usize,
-    /// Its aggregates leave as partial results.
+    /// Whether the aggregates are emitted as partial results.
     pub is_partial: bool,
-    /// Whether it has aggregates, if only none.
+    /// Whether the operator is an aggregation, even one without aggregate calls.
     pub counts: bool,
     /// The tables that its results reach.
     pub ends: BTreeSet<String>,
-    /// Rows that it has may be taken back.
+    /// Whether the operator's input may contain retractions.
     pub is_updated: bool,
-    /// The stateful operators whose rows it receives.
+    /// The nearest upstream stateful operators.
     pub behind: BTreeSet<OperatorId>,
 }
 
@@ -48,9 +49,9 @@ pub struct Input {
     pub number: usize,
     /// The columns from which keys and time are computed. All columns, if the operator stores rows.
     pub columns: BTreeSet<String>,
-    /// The conditions that rows have passed, for each way from there.
+    /// The conditions that rows have passed, for each path from their origin.
     pub filters: BTreeSet<BTreeSet<String>>,
-    /// The `filters` between this operator and the one that retracts rows: a changed text must keep them.
+    /// The `filters` between this operator and the one that retracts rows: a new revision must keep them.
     pub since: BTreeSet<BTreeSet<String>>,
 }
 
@@ -66,12 +67,12 @@ pub struct Part {
 /// The quality of a match: the same conditions, the same target tables, the number of aggregates that continue.
 type Rank = (bool, bool, usize);
 
-/// The operators of this place that continue with state of the old text. Operators that both texts have are not listed:
-/// they keep all their state.
+/// The operators of this part that inherit state from the old revision. Operators that exist in both revisions are not
+/// listed: they keep all their state.
 pub fn heirs(old: (&Plan, &Meanings), new: (&Plan, &Meanings)) -> Vec<Heir> {
     let here = |heir: &mut Heir| {
         let (Some(was), Some(is)) = (old.0.operator(heir.old), new.0.operator(heir.new)) else { return false };
-        // As planned for this place, where a ROW has only the fields that are read.
+        // Compare the aggregates as planned for this part, where a ROW has only the fields that are read.
         let (was, is) = (was.kind.aggregates().unwrap_or_default(), is.kind.aggregates().unwrap_or_default());
         heir.written = was.to_vec();
         let same =
@@ -83,9 +84,9 @@ pub fn heirs(old: (&Plan, &Meanings), new: (&Plan, &Meanings)) -> Vec<Heir> {
     heirs
 }
 
-/// The operators of all places that continue, and the names under which their columns cross bridges. Rows of the old
-/// text may still be waiting at a bridge. So a continued column keeps its name, and a new one gets a name that no column
-/// has had. `names`: those of the old text.
+/// The operators of all parts that inherit state, and the names under which their columns cross bridges. Rows of the
+/// old revision may still be buffered at a bridge, so an inherited column keeps its name, and a new one gets a name
+/// that was never used. `names` are the old revision's names.
 pub fn go_on(old: &Meanings, new: &Meanings, names: &ColumnNames) -> (Vec<Heir>, ColumnNames) {
     let mut all: ColumnNames = names.clone();
     all.retain(|id, _| new.contains_key(id));
@@ -141,8 +142,8 @@ fn pairs(old: &Meanings, new: &Meanings) -> Vec<Heir> {
     settled(old, new, heirs)
 }
 
-/// Removes operators that would get updates from another operator than before, because that one cannot retract what they
-/// have counted. [`ef_proto::plan::Plan::severed`] checks whether the rest fits together.
+/// Removes heirs that would get updates from a different operator than before, because that operator cannot retract
+/// what they have counted. [`ef_proto::plan::Plan::severed`] checks whether the rest fits together.
 fn settled(old: &Meanings, new: &Meanings, mut heirs: Vec<Heir>) -> Vec<Heir> {
     loop {
         let stands = |heir: &&Heir| {
@@ -163,7 +164,7 @@ fn settled(old: &Meanings, new: &Meanings, mut heirs: Vec<Heir>) -> Vec<Heir> {
 
 fn fit((old, was): (OperatorId, &Meaning), (new, is): (OperatorId, &Meaning)) -> Option<(Rank, Heir)> {
     let both = || is.inputs.iter().filter_map(|(from, input)| Some((input, was.inputs.get(from)?)));
-    // Otherwise one side of a join would have the state of another table.
+    // Each join side must keep one of its origins, or it would inherit the state of another table.
     let stays = |input: &Input| both().any(|(now, _)| now.number == input.number);
     let same_place = (&was.what, was.is_updated) == (&is.what, is.is_updated)
         && both().next().is_some()
@@ -200,13 +201,13 @@ fn fit((old, was): (OperatorId, &Meaning), (new, is): (OperatorId, &Meaning)) ->
     Some((rank, Heir { old, new, written, from, kept, fresh, gone, refiltered: !same_rows }))
 }
 
-/// Whether an aggregate is what another was.
+/// Whether a new aggregate computes the same as an old one.
 fn goes_on(was: &Part, is: &Part) -> bool {
     let mut both = is.of.iter().filter_map(|(from, now)| Some((now, was.of.get(from)?)));
     alike(&was.call, &is.call) && both.all(|(now, then)| now == then)
 }
 
-/// Whether their states have the same form.
+/// Whether two aggregates have the same state layout.
 fn alike(was: &Aggregate, is: &Aggregate) -> bool {
     let of = |call: &Aggregate| (call.function, call.arg.is_some(), call.distinct);
     of(was) == of(is) && (&was.own, &was.arg_ty, &was.ty) == (&is.own, &is.arg_ty, &is.ty)

@@ -1,4 +1,4 @@
-//! Columns in expressions.
+//! Builds and inspects column references in expressions.
 
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar};
 use ef_proto::schema::{DataType, RowKind, Schema};
@@ -14,19 +14,19 @@ pub fn column_of(expr: &Expr) -> Option<usize> {
     }
 }
 
-/// Whether the expression uses only columns below `limit`.
+/// Whether all column indices in the expression are less than `limit`.
 pub fn below(expr: &Expr, limit: usize) -> bool {
     expr.columns().iter().all(|column| *column < limit)
 }
 
-/// Selects the existing rows of a source whose last column marks deleted ones.
+/// A predicate that keeps the non-deleted rows of a source whose last column is the row kind.
 pub fn is_there(schema: &Schema) -> Expr {
     let kind = Expr::column(schema.len() - 1, DataType::Int8);
     let insert = Expr::literal(Scalar::Int(RowKind::Insert as i64), DataType::Int8);
     Expr::binary(BinaryOp::Eq, kind, insert, DataType::Boolean)
 }
 
-/// The kind of an inserted row in a changelog.
+/// The constant for the row kind INSERT in a changelog.
 pub fn insertion() -> Expr {
     Expr { kind: ExprKind::Literal(Scalar::Int(0)), ty: DataType::Int8 }
 }

@@ -23,8 +23,8 @@ pub fn tables(graph: &Graph) -> Vec<BTreeSet<&str>> {
 
 #[derive(Clone, Debug, Default)]
 pub struct Ends {
-    /// Columns of tables, like `totals.n`. Columns after a stateful operator do not count: its stored rows keep the
-    /// columns that it reads, and the new text decides what its results become.
+    /// The sink columns that the value reaches, like `totals.n`. Columns after a stateful operator do not count: its
+    /// stored rows keep the columns that it reads, and the new revision decides where its results are written.
     pub columns: BTreeSet<String>,
     /// The job would fail if the value were NULL.
     pub fails: bool,

@@ -46,7 +46,7 @@ fn shape(node: &Node, graph: &Graph, hashes: &[u64]) -> String {
         }
     }
     let mut text = node.kind.about().identity();
-    // The id of a sink leaves out its inputs.
+    // The id of a sink does not depend on its inputs.
     let inputs = node.inputs.iter().filter(|_| !matches!(node.kind, OperatorKind::Sink(_)));
     for (i, ports) in inputs.enumerate() {
         let mut hashes: Vec<String> = ports.iter().map(|port| input(*port, graph, hashes)).collect();
@@ -68,8 +68,8 @@ fn says_kinds(port: Port, graph: &Graph) -> bool {
     port.output == Output::Main && matches!(&node.kind, OperatorKind::Source(source) if reads_kind(source))
 }
 
-/// A Calc over a source that marks deleted rows. It has the same id as without the marks: state that was stored before
-/// the table declared its key belongs to the same operators.
+/// The hash input for a Calc over a source that marks deleted rows. It gives the same id as without the marks, so that
+/// state stored before the table declared its key still belongs to the same operators.
 fn kinds_shape(calc: &Calc, port: Port, graph: &Graph, hashes: &[u64]) -> String {
     let schema = &graph.nodes[port.node.0].schema;
     let inputs = inputs_of(port, hashes);
@@ -79,7 +79,8 @@ fn kinds_shape(calc: &Calc, port: Port, graph: &Graph, hashes: &[u64]) -> String
         plain.filter = plain.filter.and_then(|filter| without(filter, &is_there(schema)));
         return calc_shape(&plain, schema, &inputs);
     }
-    // The rows of a changelog: all are insertions then, of which a second Calc makes a changelog unless all columns are read.
+    // The Calc outputs a changelog. Without marks all rows would be insertions, and a second Calc would add the row
+    // kind unless all columns are read.
     plain.project.pop();
     let visible = Schema::new(schema.fields[..kind].to_vec());
     if plain.filter.is_none() && plain.project == identity(&visible) {
@@ -125,12 +126,12 @@ fn input(port: Port, graph: &Graph, hashes: &[u64]) -> String {
     }
 }
 
-/// A Calc over a source, whose columns go by name.
+/// The hash input for a Calc over a source, with columns identified by name.
 fn calc_shape(calc: &Calc, names: &Schema, inputs: &str) -> String {
     in_names(&calc.identity(), names) + inputs
 }
 
-/// An expression and its type.
+/// Formats an expression with its type.
 pub fn expression(expr: &Expr) -> String {
     format!("{expr}: {}", expr.ty)
 }
@@ -140,7 +141,7 @@ pub fn in_names(text: &str, schema: &Schema) -> String {
     named(text, |column| Some(format!("`{}`", schema.fields.get(column)?.name)))
 }
 
-/// `$i` → the column's name.
+/// Replaces each `$i` by the name of column i.
 pub fn named(text: &str, name: impl Fn(usize) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;

@@ -22,15 +22,15 @@ const FLOWS_MAX: usize = 256;
 /// Names above this length are hashed.
 const NAME_BYTES_MAX: usize = 80;
 
-/// Rows that come from one place.
+/// The lineage of rows with one origin: their columns and the filters that they have passed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Flow {
     from: String,
     columns: Vec<String>,
     filters: BTreeSet<String>,
-    /// The conditions after the last stateful operator.
+    /// The filters applied since the last stateful operator.
     since: BTreeSet<String>,
-    /// The operator with state that it comes from.
+    /// The nearest upstream stateful operator.
     behind: Option<OperatorId>,
 }
 
@@ -60,7 +60,7 @@ pub fn meanings(graph: &Graph, ids: &[OperatorId]) -> Meanings {
 struct All<'a> {
     graph: &'a Graph,
     ids: &'a [OperatorId],
-    /// Rows that leave each operator visited so far.
+    /// The output flows of each operator visited so far.
     flows: Vec<Vec<Flow>>,
     meanings: Vec<Option<Meaning>>,
 }
@@ -82,7 +82,7 @@ impl All<'_> {
         ports.iter().flat_map(of).collect()
     }
 
-    /// An output of which only the origin is known.
+    /// A flow for an output of which only the origin is known.
     fn opaque(&self, from: String, node: &Node) -> Flow {
         let columns = (0..node.schema.len()).map(|at| format!("c{at}")).collect();
         let behind = node.kind.has_state().then(|| self.ids[self.flows.len()]);
@@ -137,11 +137,11 @@ impl All<'_> {
         }
     }
 
-    /// The results of an operator with state, for each of the places that its rows come from.
+    /// The output flows of a stateful operator, one for each origin of its input rows.
     fn results(&self, node: &Node, meaning: &Meaning) -> Vec<Flow> {
         let id = self.ids[self.flows.len()];
         if node.inputs.len() > 1 {
-            // One table more on one side leaves the pairs of the others as they were.
+            // One flow per pair of origins, so that adding a table to one side leaves the other pairs unchanged.
             let side = |number| meaning.inputs.iter().filter(move |(_, input)| input.number == number);
             let pair = |(left, l): (&String, &Input), (right, r): (&String, &Input)| Flow {
                 filters: BTreeSet::from([brief(format!("{:?} and {:?}", l.filters, r.filters))]),
@@ -155,7 +155,7 @@ impl All<'_> {
         let result = |mut flow: Flow| {
             let mut before = std::mem::take(&mut flow.columns);
             if meaning.is_updated {
-                before.pop(); // what a row does to those before it
+                before.pop(); // the row kind column
             }
             let name = |at: &usize| before.get(*at).cloned().unwrap_or_default();
             let (keys, calls) = node.kind.grouped().unwrap_or_default();
@@ -245,7 +245,7 @@ impl All<'_> {
         meaning
     }
 
-    /// The meaning of windows whose slices come from several places: that of all their slices.
+    /// The meaning of a window aggregate that merges slices from several origins: the union of the slices' meanings.
     fn of_slices(&self, node: &Node) -> Meaning {
         let ports = node.inputs.iter().flatten();
         let mut slices = ports.filter_map(|port| self.meanings[port.node.0].clone());
@@ -281,7 +281,7 @@ fn add_results(flow: &mut Flow, node: &Node, what: &str) {
     flow.columns.extend(new.enumerate().map(|(at, _)| brief(format!("result {at} of {what}"))));
 }
 
-/// An aggregate in terms of what it reads.
+/// Formats an aggregate call, using `name` for its columns.
 fn called(call: &Aggregate, name: &dyn Fn(&usize) -> String) -> String {
     let arg = call.arg.as_ref().map_or_else(|| "*".to_owned(), name);
     let distinct = if call.distinct { "DISTINCT " } else { "" };
@@ -289,7 +289,7 @@ fn called(call: &Aggregate, name: &dyn Fn(&usize) -> String) -> String {
     format!("{}({distinct}{arg}){filter}", call.sql())
 }
 
-/// A label with the input's column names.
+/// Formats an aggregate call with the input's column names.
 fn shown(call: &Aggregate, input: &Schema) -> String {
     called(call, &|at| input.fields.get(*at).map(|field| field.name.clone()).unwrap_or_default())
 }
@@ -302,7 +302,7 @@ fn expression(expr: &Expr, columns: &[String]) -> String {
     }
 }
 
-/// The columns of an operator's input under these names.
+/// The schema of an operator's input, with the given column names.
 fn named(columns: &[String], node: &Node) -> Schema {
     let of = |(name, field): (&String, &Field)| Field { name: name.clone(), ..field.clone() };
     Schema::new(columns.iter().zip(&node.schema.fields).map(of).collect())

@@ -38,7 +38,7 @@ impl Port {
 
 #[derive(Clone, Debug)]
 pub struct Node {
-    /// Window aggregates are all `Phase::Single`, until the job is divided among places.
+    /// The operator. Window aggregates are all `Phase::Single` until the job is divided among tiers.
     pub kind: OperatorKind,
     /// The ports that feed each input.
     pub inputs: Vec<Vec<Port>>,
@@ -57,13 +57,13 @@ impl Node {
 #[derive(Debug, Default)]
 pub struct Graph {
     pub nodes: Vec<Node>,
-    /// Texts that workers parse again, see [`Given`].
+    /// Table options that workers must parse again, see [`Given`].
     pub given: BTreeMap<NodeId, Given>,
     by_content: HashMap<String, NodeId>,
 }
 
 impl Graph {
-    /// Adds a node, or returns an equal one. `schema`: without `_op`.
+    /// Adds a node, or returns an existing equal one. `schema` excludes `_op`.
     pub fn add(&mut self, kind: OperatorKind, inputs: Vec<Vec<Port>>, schema: Schema, changelog: bool) -> Port {
         let inputs: Vec<Vec<Port>> = inputs.into_iter().map(|ports| self.distinct(ports)).collect();
         let content = format!("{kind:?} {inputs:?}");
@@ -76,7 +76,7 @@ impl Graph {
         Port { node, output: Output::Main }
     }
 
-    /// Records the text from which a node's connector was parsed, if workers must parse it again.
+    /// Records the options from which a node's connector was parsed, if workers must parse them again.
     pub fn give(&mut self, port: Port, given: Given) {
         if given.is_needed() {
             self.given.insert(port.node, given);
@@ -135,7 +135,7 @@ impl Graph {
         })
     }
 
-    /// Whether each source of these ports has a watermark or an end.
+    /// Whether every source upstream of these ports has a watermark or is bounded.
     pub fn has_event_time(&self, ports: &[Port]) -> bool {
         ports.iter().map(|port| &self.nodes[port.node.0]).all(|node| match &node.kind {
             OperatorKind::Source(source) => source.watermark.is_some() || source.connector.is_bounded(),
@@ -148,8 +148,8 @@ impl Graph {
         self.changelog(ports, schema, insertion())
     }
 
-    /// The rows of a changelog. A source among the ports may have the kind of each row in its last column, after
-    /// `schema`.
+    /// Converts the ports to a changelog unless they already are one. A source among them may have the row kind in its
+    /// last column, after `schema`.
     pub fn as_changelog(&mut self, ports: Vec<Port>, schema: &Schema) -> Vec<Port> {
         match ports.iter().all(|port| self.nodes[port.node.0].changelog) {
             true => ports,

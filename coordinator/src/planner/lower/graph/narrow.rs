@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq)]
 enum Use {
     Whole,
-    /// Only these fields of a ROW, by position; none: nothing is read.
+    /// Only these fields of a ROW, by position. If empty, nothing is read.
     Fields(BTreeMap<usize, Use>),
 }
 
@@ -42,7 +42,7 @@ impl Use {
         }
     }
 
-    /// The type of what is left of a value.
+    /// The type that remains after removing the unread fields.
     fn of(&self, ty: &DataType) -> DataType {
         match (self, ty) {
             (Use::Fields(used), DataType::Row(fields)) if !used.is_empty() => {
@@ -115,7 +115,7 @@ pub fn narrow(graph: &mut Graph) {
     }
 }
 
-/// Fields are found by their names there, not by their positions.
+/// Whether the source can decode a subset of a ROW's fields. This requires a format that finds fields by name, not by position.
 fn takes_part_of_rows(source: &Source) -> bool {
     let by_name = match &source.connector {
         SourceConnector::Nexmark(_) => return true,
@@ -148,7 +148,7 @@ fn collect(expr: &Expr, used: &mut [Use]) {
     }
 }
 
-/// Types and positions of fields as they are after the columns have been narrowed; what is used of the value.
+/// Updates the types and field positions in an expression for the narrowed columns. Returns which parts of its value are used.
 fn rewrite<'a>(expr: &mut Expr, used: &'a [Use]) -> Option<&'a Use> {
     let left = match &mut expr.kind {
         ExprKind::Column(column) => &used[*column],

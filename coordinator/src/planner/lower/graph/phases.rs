@@ -14,7 +14,7 @@ pub fn splits(aggregate: &WindowAggregate) -> bool {
         && aggregate.aggregates.iter().all(Aggregate::mergeable)
 }
 
-/// The first phase with its columns, and the global one. `out`: the columns of the whole.
+/// Splits the aggregate into the first phase, that phase's schema, and the global phase. `out` is the final output schema.
 pub fn split(aggregate: &WindowAggregate, out: &Schema, first: Phase) -> (OperatorKind, Schema, OperatorKind) {
     let count = aggregate.keys.len();
     let mut fields = out.fields[..count].to_vec();
@@ -33,7 +33,7 @@ pub fn split(aggregate: &WindowAggregate, out: &Schema, first: Phase) -> (Operat
         phase: Phase::Global,
         keys: (0..count).collect(),
         time: Time::Event { column: slice_end },
-        // The first phase has filtered.
+        // The first phase has already applied the filters.
         aggregates: aggregate.aggregates.iter().map(|call| Aggregate { filter: None, ..call.clone() }).collect(),
         ..aggregate.clone()
     };

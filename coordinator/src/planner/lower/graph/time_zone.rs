@@ -10,7 +10,7 @@ use ef_proto::expr::{Expr, ExprKind, Scalar};
 use ef_proto::function::Builtin;
 use ef_proto::schema::{DataType, Unit};
 
-/// All expressions of the job.
+/// Applies the session time zone to all expressions of the job.
 pub fn localize(graph: &mut Graph, zone: &str) -> Result<(), PlannerError> {
     for node in &mut graph.nodes {
         for expr in node.kind.about_mut().expressions() {
@@ -58,7 +58,7 @@ fn in_zone(expr: &mut Expr, zone: &str) -> Result<(), String> {
         }
         ExprKind::Call { function, args } => match (Builtin::by_name(function), args.first().map(|arg| &arg.ty)) {
             (Some(Builtin::DateFormat), _) => args[0] = to_wall(taken(&mut args[0])),
-            // Seconds since 1970 are the same everywhere.
+            // Seconds since the Unix epoch do not depend on the time zone.
             (Some(Builtin::Extract), _) if !is_text(&args[0], "EPOCH") => args[1] = to_wall(taken(&mut args[1])),
             (Some(Builtin::FloorTime | Builtin::CeilTime), _) if matches!(args[1].ty, DataType::TimestampLtz(_)) => {
                 args.push(text(zone));
@@ -91,7 +91,7 @@ fn in_zone(expr: &mut Expr, zone: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// The expression, for one that takes its place.
+/// Moves the expression out, leaving a NULL literal that the caller replaces.
 fn taken(expr: &mut Expr) -> Expr {
     std::mem::replace(expr, Expr::literal(Scalar::Null, DataType::Null))
 }

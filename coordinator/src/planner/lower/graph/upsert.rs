@@ -16,11 +16,11 @@ use std::collections::BTreeSet;
 /// The rows of a port, traced back to the operator that partitions them by key.
 #[derive(Clone, Debug)]
 pub struct Keyed {
-    /// That operator, and the operators after it.
+    /// The partitioning operator and the operators downstream of it.
     pub path: Vec<NodeId>,
-    /// Names of its keys.
+    /// Names of the partitioning keys.
     names: Vec<String>,
-    /// The last key is the place of a row in a Top-N.
+    /// Whether the last key is the row number of a Top-N.
     has_place: bool,
     columns: Vec<Column>,
 }
@@ -28,20 +28,20 @@ pub struct Keyed {
 /// How an output column depends on the keys.
 #[derive(Clone, Debug, Default)]
 struct Column {
-    /// The column is this key.
+    /// The key that this column equals, if any.
     is: Option<usize>,
-    /// The column is computed from these keys.
+    /// The keys that this column is computed from.
     of: BTreeSet<usize>,
 }
 
 impl Keyed {
-    /// The keys that these columns do not distinguish.
+    /// The keys that the columns of `primary_key` do not distinguish.
     pub fn lost(&self, primary_key: &[usize]) -> Vec<&str> {
         let lost = (0..self.names.len()).filter(|key| !self.tells(primary_key, *key));
         lost.map(|key| self.names[key].as_str()).collect()
     }
 
-    /// Whether the keys that these columns do not distinguish are only positions in a Top-N.
+    /// Whether the only key that `primary_key` does not distinguish is the row number of a Top-N.
     pub fn loses_only_places(&self, primary_key: &[usize]) -> bool {
         self.has_place && self.lost(primary_key).len() == 1 && !self.tells(primary_key, self.names.len() - 1)
     }
@@ -50,7 +50,7 @@ impl Keyed {
         primary_key.iter().any(|column| self.columns[*column].of.contains(&key))
     }
 
-    /// Equal values of these columns are equal values of all keys, so their rows are in one subtask.
+    /// Whether `primary_key` contains all keys, so that rows with equal primary keys are in the same subtask.
     pub fn is_dealt_by(&self, primary_key: &[usize]) -> bool {
         let kept: BTreeSet<usize> = primary_key.iter().filter_map(|column| self.columns[*column].is).collect();
         kept.len() == self.names.len() && !self.names.is_empty()
@@ -62,7 +62,7 @@ pub fn origins(graph: &Graph, port: Port) -> Option<Vec<Keyed>> {
     trace(graph, port, &|_, _| None)
 }
 
-/// The keys by which the rows of a port are updated. `primary_key`: that of a table.
+/// The keys by which the rows of a port are updated. `primary_key` returns a table's primary key.
 pub fn updated_by(graph: &Graph, port: Port, primary_key: &dyn Fn(&str) -> Vec<String>) -> Vec<Keyed> {
     let read = |node, source: &Source| {
         let names = primary_key(&source.table);
@@ -99,12 +99,12 @@ fn trace(graph: &Graph, port: Port, read: &dyn Fn(NodeId, &Source) -> Option<Key
     }
 }
 
-/// The latest row of each primary key that was not retracted. A row that moves in a Top-N may be inserted at its new
-/// position before or after it is deleted at the old one.
+/// A deduplication that keeps the latest non-retracted row of each primary key. A row that moves in a Top-N may be
+/// inserted at its new position before or after it is deleted at the old one.
 pub fn last_of_each(primary_key: &[usize], ttl_ms: Option<u64>) -> TopN {
     TopN {
         keys: primary_key.to_vec(),
-        // All rows of a key are equal in it: they count as they come.
+        // The sort column is equal for all rows of a key, so arrival order decides.
         order: vec![Order { column: primary_key[0], descending: false, nulls_first: true }],
         limit: 1,
         retracting: true,
@@ -119,7 +119,7 @@ fn dealt(graph: &Graph, node: NodeId, keys: usize) -> Keyed {
     keyed(node, &graph.nodes[node.0].schema.fields, &(0..keys).collect::<Vec<_>>())
 }
 
-/// Rows with these columns as their keys.
+/// Describes an output that is partitioned by the columns `keys`.
 fn keyed(node: NodeId, fields: &[Field], keys: &[usize]) -> Keyed {
     let column = |at: usize| match keys.iter().position(|key| *key == at) {
         Some(key) => Column { is: Some(key), of: BTreeSet::from([key]) },
@@ -129,7 +129,7 @@ fn keyed(node: NodeId, fields: &[Field], keys: &[usize]) -> Keyed {
     Keyed { path: vec![node], names, has_place: false, columns: (0..fields.len()).map(column).collect() }
 }
 
-/// A key that the query does not read is none of the columns.
+/// Describes a source that is keyed by its table's primary key. A key that the query does not read maps to no column.
 fn of_table(node: NodeId, source: &Source, names: Vec<String>) -> Keyed {
     let key = |at: usize| names.iter().position(|name| *name == source.physical.fields[at].name);
     let column = |expr: &Expr| Column {

@@ -1,8 +1,9 @@
-//! Names of bridges between places, and of the columns that cross them.
+//! Names of the bridges between tiers, and of the columns that cross them.
 //!
-//! A site may hold rows that it made under an older text of the job, and the new text must find them under the same
-//! names. So names follow from the origin and the target of rows, not from the filters and projections between. A
-//! computed column is identified by the table columns that it becomes ([`sent_as`](ef_proto::connector::sent_as)).
+//! A site may hold rows that it produced under an earlier revision of the job, and the new revision must find them
+//! under the same names. So names derive from the origin and the target of rows, not from the filters and projections
+//! in between. A computed column is identified by the table columns that it becomes
+//! ([`sent_as`](ef_proto::connector::sent_as)).
 
 use crate::planner::lower::graph::columns::column_of;
 use crate::planner::lower::graph::ends::{self, Ends};
@@ -17,10 +18,10 @@ use ef_proto::plan::{OperatorKind, Output, error_schema};
 use ef_proto::schema::{Field, Schema};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// An output that is read elsewhere, and the tier that reads it.
+/// An output that crosses a bridge, and the tier that reads it.
 pub type Crossing = (Port, Tier);
 
-/// The id of each bridge, and what its rows are made from. `crossings`: with the tables that the rows end in.
+/// The id of each bridge, and the origins of its rows. `crossings` maps each crossing to the tables that its rows reach.
 pub fn ids(
     graph: &Graph,
     operators: &[OperatorId],
@@ -42,7 +43,7 @@ pub fn ids(
     };
     let keys: Vec<(String, BTreeSet<String>)> = crossings.iter().map(key).collect();
     let id = |(crossing, (key, from)): (&Crossing, &(String, BTreeSet<String>))| {
-        // Several queries may have the same ends. Then only their content distinguishes their rows.
+        // Several queries may share origin and target. Their bridges are then distinguished by the producing operator.
         let alone = keys.iter().filter(|(other, _)| other == key).count() == 1;
         let text = if alone { key.clone() } else { format!("{key} by {}", output(crossing.0)) };
         (*crossing, (OperatorId(hash_bytes(text.as_bytes())), from.clone()))
@@ -50,13 +51,13 @@ pub fn ids(
     crossings.keys().zip(&keys).map(id).collect()
 }
 
-/// Whether an operator handles one row at a time: it passes its input's rows on, with other columns.
+/// Whether an operator is stateless and forwards its input rows one by one, changing only their columns.
 fn passes_rows(node: &Node) -> bool {
     use OperatorKind::{Sink, Source, Unnest};
     !node.kind.has_state() && !matches!(node.kind, Source(_) | Sink(_) | Unnest(_))
 }
 
-/// Columns with names that follow from their meaning.
+/// Derives stable column names from what each column is computed from.
 pub struct Columns<'a> {
     graph: &'a Graph,
     ids: &'a [OperatorId],
@@ -84,7 +85,8 @@ impl<'a> Columns<'a> {
         Ok(columns)
     }
 
-    /// The columns of a bridge. An older text may not have sent a column; it is NOT NULL if the job would fail then.
+    /// The schema of a bridge. Columns are nullable, because an earlier revision may not have sent them, unless a NULL
+    /// would fail the job.
     pub fn crossing(&self, port: Port) -> Schema {
         let mut schema = self.of(port);
         for (at, field) in schema.fields.iter_mut().enumerate() {
@@ -109,7 +111,7 @@ impl<'a> Columns<'a> {
             Schema::new(fields.map(|(at, field)| Field { name: name(at, field), ..field.clone() }).collect())
         };
         match &node.kind {
-            // A source's id identifies its table.
+            // A source's id identifies its table, so the table's column names can be used.
             OperatorKind::Source(_) => node.schema.clone(),
             OperatorKind::Calc(calc) => {
                 let input = self.input(node);
@@ -132,8 +134,8 @@ impl<'a> Columns<'a> {
                     None => short(&format!("{added} {}: {}", field.name, field.ty)),
                 })
             }
-            // The operator's id identifies the meaning of its columns in their order, unless it continues another
-            // operator.
+            // The operator's id determines the meaning of each column position, so name columns by position, unless the
+            // operator continues one of an earlier revision.
             _ => match self.given.get(&self.ids[self.schemas.len()]) {
                 Some(names) if names.len() == node.schema.len() => named(&|at, _| names[at].clone()),
                 _ => by_position(&node.schema),
@@ -141,7 +143,7 @@ impl<'a> Columns<'a> {
         }
     }
 
-    /// Columns of the first input. One that has several meanings, by the edge that a row comes by, is named by all of them.
+    /// The columns of the first input. A column whose meaning differs between input edges is named after all of its meanings.
     fn input(&self, node: &Node) -> Schema {
         let edges: Vec<Schema> = node.inputs[0].iter().map(|port| self.of(*port)).collect();
         let mut schema = edges[0].clone();

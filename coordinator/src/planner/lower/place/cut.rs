@@ -1,7 +1,6 @@
-//! The part of a job that one place runs: the place's operators, and a bridge for each edge between places.
+//! Extracts the part of a job that one tier and site runs: its operators, and a bridge for each edge to or from another part.
 //!
-//! Places do not negotiate: each plans the whole text, from which the ids, names and columns of both ends of a bridge
-//! follow.
+//! Coordinators do not negotiate: each plans the whole SQL, which determines the ids, names and columns of both ends of a bridge.
 
 use super::bridge::{self, Columns, Crossing};
 use super::placed::Placed;
@@ -21,17 +20,17 @@ pub struct Part {
     pub graph: Graph,
     /// The id of each operator, as in the whole job.
     pub ids: Vec<OperatorId>,
-    /// Which workers of this place may run it.
+    /// For each operator, the local workers that may run it.
     pub constraints: Vec<Constraint>,
     /// The tiers that run parts of the job, from the lowest. Empty: the job is not divided.
     pub tiers: Vec<Tier>,
-    /// All bridges between the parts, also those without an end at this place.
+    /// All bridges of the job, including those with no end in this part.
     pub bridges: Bridges,
-    /// The meaning of each stateful operator, at all places.
+    /// The meaning of each stateful operator, for all parts of the job.
     pub meanings: Meanings,
 }
 
-/// `cut` None: the whole job.
+/// Extracts the part that `cut` selects, or the whole job if it is None.
 pub fn part(
     graph: Graph,
     ids: Vec<OperatorId>,
@@ -98,7 +97,7 @@ pub fn part(
             let job = placement.job.filter(|tier| !cut.tiers[..top].contains(tier));
             tiers::constraints(&graph, &tables, job)
         }
-        // Each worker of a site is at the site.
+        // No constraints are needed, because all workers of a site are at that site.
         false => vec![Constraint::default(); graph.nodes.len()],
     };
     let tiers = levels.into_iter().filter(|_| is_divided).map(|level| cut.tiers[level]).collect();
@@ -116,9 +115,9 @@ struct Cutter<'a> {
     columns: Columns<'a>,
     part: Graph,
     part_ids: Vec<OperatorId>,
-    /// The operators of this part, by those of the whole job.
+    /// Maps node ids of the whole job to node ids of this part.
     moved: BTreeMap<NodeId, NodeId>,
-    /// Outputs of other places, and the bridges in this part that they come by.
+    /// Maps outputs of other parts to the bridge sources that receive them in this part.
     arrived: BTreeMap<Port, Port>,
 }
 
@@ -135,7 +134,7 @@ impl Cutter<'_> {
         }
     }
 
-    /// An operator of the whole job, with what it reads, at a place of this part.
+    /// Copies an operator of the whole job into this part and connects its inputs.
     fn copy(&mut self, whole: NodeId, place: &Place) -> NodeId {
         let mut node = self.whole.nodes[whole.0].clone();
         for port in node.inputs.iter_mut().flatten() {
@@ -151,7 +150,8 @@ impl Cutter<'_> {
     }
 
     fn push(&mut self, mut node: Node, id: OperatorId) -> NodeId {
-        // Rows of an older text lack columns of this one. Tables that are written keep their NOT NULL, and check it.
+        // Rows from an earlier revision may lack columns, so make all columns nullable. Sinks keep their NOT NULL
+        // constraints and enforce them.
         if !matches!(&node.kind, OperatorKind::Sink(sink) if sink.connector != SinkConnector::Stdout) {
             node.schema.fields.iter_mut().for_each(|field| field.nullable = true);
         }
@@ -160,7 +160,7 @@ impl Cutter<'_> {
         NodeId(self.part.nodes.len() - 1)
     }
 
-    /// The upper end of a bridge, at this place.
+    /// Adds the receiving end of a bridge to this part.
     fn source(&mut self, port: Port, place: &Place) -> Port {
         if let Some(arrived) = self.arrived.get(&port) {
             return *arrived;
@@ -172,7 +172,7 @@ impl Cutter<'_> {
             connector: SourceConnector::Bridge(BridgeSource {
                 stream: self.stream(id),
                 listen: String::new(),
-                // One site that has lost rows does not stop the others.
+                // A site that has lost rows must not stop the others.
                 on_gap: BridgeGap::Continue,
                 max_hold_ms: self.max_hold_ms(port),
                 sites: Vec::new(),
@@ -182,7 +182,7 @@ impl Cutter<'_> {
             project: columns::identity(&physical),
             physical,
             metadata: vec![],
-            // It comes with the rows.
+            // The watermark arrives over the bridge with the rows.
             watermark: None,
         };
         let schema = self.whole.schema(port);
@@ -192,7 +192,7 @@ impl Cutter<'_> {
         here
     }
 
-    /// The lower end. `here`: the operator in this part whose output goes up.
+    /// Adds the sending end of a bridge. `here` is the operator of this part whose output is sent to the parent.
     fn sink(&mut self, port: Port, to: Tier, id: OperatorId, here: NodeId) {
         let Uplink { log_bytes, drops_oldest, rate_limit, urgent } = self.uplinks[&(port, to)];
         let bridge = BridgeSink {
@@ -222,7 +222,7 @@ impl Cutter<'_> {
         format!("{}/{bridge}", self.cut.job)
     }
 
-    /// `'offline.max-hold'`: the least of the tables that the rows come from.
+    /// The smallest `'offline.max-hold'` of the upstream source tables.
     fn max_hold_ms(&self, port: Port) -> Option<u64> {
         let inputs = self.whole.nodes[port.node.0].inputs.iter().flatten();
         inputs.filter_map(|port| self.max_hold_ms(*port)).chain(self.max_holds_ms.get(&port.node).copied()).min()

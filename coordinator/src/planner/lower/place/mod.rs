@@ -1,8 +1,8 @@
-//! The places of the operators of a job that is divided among tiers.
+//! Placement of the operators of a job that is divided among tiers.
 //!
-//! Tables declare their place. An operator that handles one row at a time runs at the place of its input. One that
-//! combines rows runs at the top, where the rows of all sites meet, unless its key determines the site (`'site.key'`).
-//! Rows move up or stay, and only final rows move up.
+//! Tables declare their placement. An operator that handles one row at a time runs where its input is. One that
+//! combines rows runs in the top tier, which receives the rows of all sites, unless its key determines the site
+//! (`'site.key'`). Rows only move to higher tiers, and only insert-only rows can move.
 
 pub mod bridge;
 pub mod cut;
@@ -20,36 +20,36 @@ use ef_proto::place::{Constraint, Selector, Tier};
 use ef_proto::plan::{Column, Input, OperatorKind, Origin, Output, Rows, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A tier, and which of its sites.
+/// Where an operator runs: a tier, and a selection of its sites.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// The tier's position among those of the job, from the lowest.
+    /// The tier's index among the job's tiers, starting with the lowest.
     pub level: usize,
-    /// Empty: all sites of the tier. Always empty at the top.
+    /// The selected sites; empty means all sites of the tier. Always empty for the top tier.
     pub sites: Selector,
 }
 
-/// Everything in the text that restricts where operators run.
+/// Everything in the SQL that restricts where operators run.
 pub struct PlacementInput<'a> {
     pub catalog: &'a Catalog,
-    /// Places of the tables that operators read, write and look up.
+    /// The placement of the tables that operators read, write and look up.
     pub tables: &'a BTreeMap<NodeId, Constraint>,
-    /// Columns of the tables that are read, each of whose values belongs to one site.
+    /// For each source, the columns whose values each belong to a single site (`'site.key'`).
     pub site_keys: &'a BTreeMap<NodeId, Vec<String>>,
-    /// Columns of the tables that are read, which stay in their tier.
+    /// For each source, the columns that must stay in its tier.
     pub residency: &'a BTreeMap<NodeId, Residency>,
-    /// `'offline.max-hold'` of the tables that are read.
+    /// The `'offline.max-hold'` of each source table.
     pub max_holds_ms: &'a BTreeMap<NodeId, u64>,
-    /// `SET 'tier'`.
+    /// The job's default tier, from `SET 'tier'`.
     pub job: Option<Tier>,
-    /// `SET 'table.exec.sink.not-null-enforcer' = 'DROP'`
+    /// Whether `'table.exec.sink.not-null-enforcer'` is set to `'DROP'`.
     pub drops_nulls: bool,
     pub inserts: &'a [Insert],
-    /// The statement that each operator was made for.
+    /// The position of the statement that each operator was created for.
     pub statements: &'a [Span],
 }
 
-/// The place of each operator. `tiers`: from below; the last is the top.
+/// Computes the placement of each operator. `tiers` is ordered from the lowest to the top tier.
 pub fn places(graph: &Graph, placement: &PlacementInput, tiers: &[Tier]) -> Result<Vec<Place>, PlannerError> {
     let mut rules = Rules { graph, placement, tiers, places: Vec::new(), site_columns: Vec::new() };
     for (index, node) in graph.nodes.iter().enumerate() {
@@ -62,8 +62,8 @@ pub fn places(graph: &Graph, placement: &PlacementInput, tiers: &[Tier]) -> Resu
     Ok(rules.places)
 }
 
-/// The outputs that feed an operator from its own or another place. A Calc that only turns plain rows into insertions,
-/// for a reader that takes updates, runs at the place of that reader: the plain rows can move up.
+/// The outputs that feed an operator, from the same or another tier. A Calc that only turns insert-only rows into a
+/// changelog is skipped: it runs with its reader, because only the insert-only rows can cross tiers.
 pub fn feeds(graph: &Graph, node: &Node) -> Vec<Port> {
     let through = |port: &Port| match opens(graph, *port) {
         true => feeds(graph, &graph.nodes[port.node.0]),
@@ -72,7 +72,7 @@ pub fn feeds(graph: &Graph, node: &Node) -> Vec<Port> {
     node.inputs.iter().flatten().flat_map(through).collect()
 }
 
-/// Whether the rows are a changelog only because a Calc has made insertions of plain ones.
+/// Whether the port is a Calc that only converts insert-only rows to a changelog.
 pub fn opens(graph: &Graph, port: Port) -> bool {
     let node = &graph.nodes[port.node.0];
     let plain = |input: &Port| !is_changelog(graph, *input) || opens(graph, *input);
@@ -87,9 +87,9 @@ struct Rules<'a> {
     graph: &'a Graph,
     placement: &'a PlacementInput<'a>,
     tiers: &'a [Tier],
-    /// The place of each operator so far.
+    /// The placement of each operator visited so far.
     places: Vec<Place>,
-    /// Output columns of each operator so far whose value belongs to one site.
+    /// For each operator visited so far, the output columns whose value determines the site.
     site_columns: Vec<BTreeSet<usize>>,
 }
 
@@ -124,7 +124,7 @@ impl Rules<'_> {
         Place { level: self.tiers.len() - 1, sites: Selector::default() }
     }
 
-    /// The place that a table or `SET 'tier'` declares. A tier without sites is at the top.
+    /// The placement that a table or `SET 'tier'` declares. A tier without sites maps to the top tier.
     fn declared(&self, table: Option<&Constraint>) -> Place {
         let tier = table.and_then(|table| table.tier).or(self.placement.job);
         match self.tiers.iter().position(|known| Some(*known) == tier).filter(|level| *level + 1 < self.tiers.len()) {
@@ -137,15 +137,15 @@ impl Rules<'_> {
         feeds(self.graph, node).into_iter().map(|port| (port, &self.places[port.node.0]))
     }
 
-    /// The place of all inputs. The top, if they differ.
+    /// The common placement of all inputs, or the top tier if they differ.
     fn meeting(&self, node: &Node) -> Place {
         let mut inputs = self.inputs(node).map(|(_, place)| place);
         let first = inputs.next();
         first.filter(|first| inputs.all(|place| place == *first)).cloned().unwrap_or_else(|| self.top())
     }
 
-    /// The place of a table that receives rows: it may not be below them, or at other sites. A table that names no sites
-    /// is at the place of the rows.
+    /// The placement of a sink or lookup table. It must not be in a lower tier than its input, or at other sites. A
+    /// table that names no sites is placed at the sites of its input.
     fn reached(&self, mut at: Place, node: &Node, table: &str) -> Result<Place, PlannerError> {
         if let Some((port, _)) = self.inputs(node).find(|(_, from)| from.level > at.level) {
             return Err(self.below(&at, table, port));
@@ -179,7 +179,7 @@ impl Rules<'_> {
     }
 
     fn below(&self, at: &Place, table: &str, port: Port) -> PlannerError {
-        // The operator that its rows went up for.
+        // Find the upstream operator that forced the rows into the higher tier.
         let mut node = port.node;
         while let Some((next, _)) = self.inputs(&self.graph.nodes[node.0]).next()
             && self.inputs(&self.graph.nodes[node.0]).all(|(_, from)| *from == self.places[node.0])
@@ -204,12 +204,12 @@ impl Rules<'_> {
         PlannerError::new(message, self.place_of(table, "tier")).hint(hint)
     }
 
-    /// The place in the text of a table's option, or else of the table.
+    /// The SQL position of a table's option, or else of the table.
     fn place_of(&self, table: &str, option: &str) -> Span {
         self.placement.catalog.tables.get(table).map_or(Span::UNKNOWN, |table| table.place_of(option))
     }
 
-    /// Columns of an input whose value belongs to one site, whichever of its edges a row comes by.
+    /// The columns of an input that determine the site on all of its edges.
     fn input_columns(&self, node: &Node, input: usize) -> BTreeSet<usize> {
         let columns = node.inputs[input].iter().map(|port| match port.output {
             Output::Main => self.site_columns[port.node.0].clone(),
@@ -224,7 +224,7 @@ impl Rules<'_> {
             return Ok(keys.filter_map(|key| node.schema.index_of(key)).collect());
         }
         let inputs: Vec<_> = (0..node.inputs.len()).map(|input| self.input_columns(node, input)).collect();
-        // A column of the side that may be missing is NULL at every site.
+        // The nullable side of an outer join does not determine the site, because NULL can occur at every site.
         let kept = |(at, column): (usize, Column)| match column.origin {
             Origin::Input(input, from) if inputs[input].contains(&from) => Some(at),
             _ => None,
@@ -232,9 +232,10 @@ impl Rules<'_> {
         Ok(self.graph.columns(node)?.into_iter().enumerate().filter_map(kept).collect())
     }
 
-    /// Rows that go up are final, and may come a day late.
+    /// Checks rows that cross tiers: they must be insert-only, and must not feed processing-time windows, since they
+    /// may arrive a day late.
     fn check_crossings(&self) -> Result<(), PlannerError> {
-        // Whether rows of an operator have been in another place.
+        // For each operator, whether its rows have crossed a bridge.
         let mut travelled: Vec<bool> = Vec::with_capacity(self.places.len());
         for (index, node) in self.graph.nodes.iter().enumerate() {
             let place = &self.places[index];
@@ -260,7 +261,7 @@ impl Rules<'_> {
 
     fn updates_cross(&self, port: Port, to: &Place) -> PlannerError {
         let (from, to) = (self.tiers[self.places[port.node.0].level], self.tiers[to.level]);
-        // Only a table that is read updates rows below the top.
+        // Below the top tier, only a changelog source produces updates, so find it.
         let mut node = port.node;
         while let Some(input) =
             self.graph.nodes[node.0].inputs.iter().flatten().find(|input| is_changelog(self.graph, **input))

@@ -1,4 +1,4 @@
-//! A job's operators with their ids and places.
+//! A job's operators with their ids and placements.
 
 use super::Place;
 use crate::planner::lower::graph::phases::{split, splits};
@@ -6,7 +6,7 @@ use crate::planner::lower::graph::{Graph, Node, NodeId, Port, id};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{OperatorKind, Phase};
 
-/// A job's operators with their ids and places.
+/// A job's operators with their ids and placements.
 #[derive(Default)]
 pub struct Placed {
     pub graph: Graph,
@@ -17,7 +17,8 @@ pub struct Placed {
 }
 
 impl Placed {
-    /// If an aggregate reads rows of other places, each place combines its own first. `slices`: whether places do that.
+    /// If `slices` is set, splits each window aggregate that reads rows from other tiers or sites, so that these
+    /// pre-aggregate their own rows.
     pub fn new(graph: Graph, ids: Vec<OperatorId>, places: Vec<Place>, slices: bool) -> Placed {
         let mut placed = Placed::default();
         for ((mut node, id), place) in graph.nodes.into_iter().zip(ids).zip(places) {

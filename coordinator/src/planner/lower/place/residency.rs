@@ -1,8 +1,9 @@
-//! `'residency.columns'`: values that must not leave the tier of the table that they are read from.
+//! Enforces `'residency.columns'`: values that must not leave the tier of the table that they are read from.
 //!
-//! A value follows through every expression, join, window and model. Conditions of WHERE, HAVING and ON do not count as leaving,
-//! though what passes them tells something. What leaves after all is a count, and an aggregate whose rows the query itself
-//! counts: with HAVING COUNT(v) >= n, n at least `'residency.min-rows'`, AVG(v) is no single value.
+//! A value is tracked through every expression, join, window and model. Using it in WHERE, HAVING or ON does not count
+//! as leaving, although the filtered rows reveal something about it. Counts may leave, and so may aggregates over
+//! enough rows: with HAVING COUNT(v) >= n, where n is at least `'residency.min-rows'`, AVG(v) does not reveal a single
+//! value.
 
 use super::{Place, PlacementInput, feeds};
 use crate::planner::bind::bound::Target;
@@ -26,10 +27,10 @@ use std::collections::BTreeSet;
 /// A value that must not leave its tier, and its column.
 #[derive(Clone, Debug)]
 struct RestrictedValue {
-    /// The source.
+    /// The index of the source node.
     source: usize,
     column: String,
-    /// The column that queries read: this one, or one that the table computes of it.
+    /// The column that queries read: `column` itself, or a computed column derived from it.
     read: String,
     /// The expression that computes the value from the column.
     expression: String,
@@ -48,8 +49,8 @@ impl RestrictedValue {
 /// The restricted value in each column of an output, if any.
 type Values = Vec<Option<RestrictedValue>>;
 
-/// Refuses a job in which such a value leaves: by a bridge, or into a table of a higher tier. `divided`: the places of the
-/// operators, when sites run parts of the job.
+/// Rejects a job in which a restricted value leaves its tier, over a bridge or into a table of a higher tier. `divided`
+/// holds the placement of the operators if sites run parts of the job.
 pub fn check(graph: &Graph, placement: &PlacementInput, divided: Option<(&[Place], &Cut)>) -> Result<(), PlannerError> {
     if placement.residency.values().all(|residency| residency.columns.is_empty()) {
         return Ok(());
@@ -63,7 +64,7 @@ pub fn check(graph: &Graph, placement: &PlacementInput, divided: Option<(&[Place
         let table = rules.tier(index).filter(|_| matches!(node.kind, OperatorKind::Sink(_)));
         for port in feeds(graph, node) {
             let sent = match &node.kind {
-                // Partial results, which may be of a single row.
+                // Partial aggregates are sent, and one may cover a single row.
                 OperatorKind::WindowAggregate(window)
                     if divided.is_some_and(|(_, cut)| cut.slices) && phases::splits(window) =>
                 {
@@ -88,12 +89,12 @@ pub fn check(graph: &Graph, placement: &PlacementInput, divided: Option<(&[Place
 struct Rules<'a> {
     graph: &'a Graph,
     placement: &'a PlacementInput<'a>,
-    /// The output columns of each operator so far.
+    /// The restricted values in the output of each operator visited so far.
     values: Vec<Values>,
 }
 
 impl Rules<'_> {
-    /// The tier that a table names.
+    /// The tier that a node's table declares, or else the job's tier.
     fn tier(&self, node: usize) -> Option<Tier> {
         self.placement.tables.get(&NodeId(node)).and_then(|table| table.tier).or(self.placement.job)
     }
@@ -114,7 +115,7 @@ impl Rules<'_> {
         match port.output {
             Output::Main => self.values[port.node.0].clone(),
             Output::Late => self.values_of(node.inputs[0][0]),
-            // The row as it came, and a message that may quote it.
+            // The error output has the raw row, and a message that may quote it.
             Output::Errors => {
                 let source = port.node.0;
                 let column = self.residency(source).and_then(|residency| residency.columns.first());
@@ -127,13 +128,14 @@ impl Rules<'_> {
         }
     }
 
-    /// Whichever edge a row comes by.
+    /// The restricted values of an input, merged over all of its edges.
     fn input(&self, node: &Node, input: usize) -> Values {
         let edges = node.inputs[input].iter().map(|port| self.values_of(*port));
         edges.reduce(|all, edge| all.into_iter().zip(edge).map(|(a, b)| self.both(a, b)).collect()).unwrap_or_default()
     }
 
-    /// A value made of two. The lower tier decides where it stays, and only what counts the rows of both counts its rows.
+    /// Merges two restricted values. The lower tier's restriction applies, and only columns that count the rows of both
+    /// remain valid counts.
     fn both(&self, a: Option<RestrictedValue>, b: Option<RestrictedValue>) -> Option<RestrictedValue> {
         match (a, b) {
             (Some(a), Some(b)) => {
@@ -201,7 +203,7 @@ impl Rules<'_> {
         };
         let input = |input| self.input(node, input).into_iter().map(|value| Some(moved(input, value?))).collect();
         let mut inputs: Vec<Values> = (0..node.inputs.len()).map(input).collect();
-        // Equal columns have one value.
+        // Equi-join keys have the same value, so they share their restrictions.
         for (l, r) in kind.pairs() {
             let both = self.both(inputs[0][*l].clone(), inputs[1][*r].clone());
             (inputs[0][*l], inputs[1][*r]) = (both.clone(), both);
@@ -225,7 +227,7 @@ impl Rules<'_> {
         Ok(values)
     }
 
-    /// The value of an expression over these columns.
+    /// The restricted value that an expression over these columns reveals, if any.
     fn made(&self, expr: &Expr, input: &Values, names: &dyn Fn(usize) -> String) -> Option<RestrictedValue> {
         let expr = bare(expr);
         if let ExprKind::Column(column) = expr.kind {
@@ -240,7 +242,7 @@ impl Rules<'_> {
         read.map(|kept| RestrictedValue { expression: named(&shown.to_string(), name), ..kept })
     }
 
-    /// Keys, then aggregates.
+    /// The restricted values in an aggregate's output: the keys, then the calls.
     fn aggregated(&self, node: &Node, keys: &[usize], calls: &[Aggregate]) -> Values {
         let input = self.input(node, 0);
         let key = |key: &usize| input[*key].clone().map(|kept| RestrictedValue { counts: BTreeSet::new(), ..kept });
@@ -259,12 +261,12 @@ impl Rules<'_> {
         keys.iter().map(key).chain(calls.iter().map(of)).collect()
     }
 
-    /// Whether `count` counts no more values than `call` is made of.
+    /// Whether `count` is a lower bound for the number of values that `call` aggregates.
     fn counts(&self, node: &Node, count: &Aggregate, call: &Aggregate) -> bool {
         let (AggregateFunction::Count, Some(counted), Some(arg)) = (count.function, count.arg, call.arg) else {
             return false;
         };
-        // AVG casts its argument, and so reads another column than COUNT.
+        // Compare without casts: AVG casts its argument, and so reads a different column than COUNT.
         let meaning = |port: &Port, column: usize| match &self.graph.nodes[port.node.0].kind {
             OperatorKind::Calc(calc) if port.output == Output::Main => bare(&calc.project[column]).clone(),
             _ => Expr::column(column, count.arg_ty.clone()),
@@ -287,7 +289,7 @@ impl Rules<'_> {
         );
         let least = self.residency(kept.source).and_then(|residency| residency.min_rows);
         let found = self.find(kind, reader, &kept.read);
-        // Late rows are written with all columns at the place of the window aggregate.
+        // Late rows are written with all their columns where the window aggregate runs.
         let is_late = gathers && found.is_none() && table.options.contains_key("late.table");
         let hint = match (&kept.count, least) {
             (Some(count), Some(least)) if !gathers => {
@@ -316,7 +318,7 @@ impl Rules<'_> {
         PlannerError::new(message, found.or(statement).unwrap_or_else(option)).hint(hint)
     }
 
-    /// The queries that an operator was made for.
+    /// The queries that an operator was created for.
     fn queries(&self, kind: &OperatorKind, index: usize) -> impl Iterator<Item = (&LogicalPlan, Span)> {
         let written = match kind {
             OperatorKind::Sink(sink) => Some(sink.table.clone()),
@@ -331,7 +333,7 @@ impl Rules<'_> {
         placement.inserts.iter().filter(move |insert| is_for(&insert.target, insert.span)).map(|i| (&i.plan, i.span))
     }
 
-    /// The place where these queries name a column, preferably outside a WHERE.
+    /// The SQL position where these queries refer to a column, preferably outside a WHERE.
     fn find(&self, kind: &OperatorKind, index: usize, column: &str) -> Option<Span> {
         let mut found = BTreeSet::new();
         for (plan, _) in self.queries(kind, index) {
@@ -357,7 +359,7 @@ fn bare(expr: &Expr) -> &Expr {
     }
 }
 
-/// With functions under the names that SQL has for them.
+/// Renames the functions in an expression to their SQL names, for messages.
 fn as_written(expr: &mut Expr) {
     if let ExprKind::Call { function, .. } = &mut expr.kind {
         *function = function.trim_start_matches(Builtin::PREFIX).to_uppercase();

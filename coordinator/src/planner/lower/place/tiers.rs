@@ -1,15 +1,15 @@
-//! The tier and sites of operators: tables declare theirs, and other operators follow the rows.
+//! Computes the tier and site constraints of operators: tables declare theirs, and other operators follow their inputs.
 //!
-//! An operator runs at the place of its input, as low as possible. Where rows of several places meet, it runs on the
-//! highest of their tiers, at any site: rows move up or stay, never down. Only a sink may be below its input, if its
-//! table declares that. Both phases of an aggregate have the same place, so this is computed for nodes.
+//! An operator runs where its input is, in the lowest possible tier. If its inputs differ, it runs in the highest of
+//! their tiers, at any site: rows never move to a lower tier. Only a sink may be in a lower tier than its input, if its
+//! table declares that. Both phases of an aggregate have the same constraint, so this is computed per graph node.
 
 use crate::planner::lower::graph::{Graph, Node, NodeId};
 use ef_proto::place::{Constraint, Selector, Tier};
 use ef_proto::plan::OperatorKind;
 use std::collections::BTreeMap;
 
-/// The constraint of each node, in order. `declared`: those of the tables of sources and sinks; `job`: `SET 'tier'`.
+/// The constraint of each node, in order. `declared` holds the constraints of source and sink tables, and `job` is `SET 'tier'`.
 pub fn constraints(graph: &Graph, declared: &BTreeMap<NodeId, Constraint>, job: Option<Tier>) -> Vec<Constraint> {
     let mut found: Vec<Constraint> = Vec::with_capacity(graph.nodes.len());
     for (index, node) in graph.nodes.iter().enumerate() {
@@ -28,7 +28,7 @@ pub fn constraints(graph: &Graph, declared: &BTreeMap<NodeId, Constraint>, job: 
     found
 }
 
-/// The place of a node's inputs, or one where their rows can meet.
+/// The constraint that a node's inputs share, or else any site of their highest tier.
 fn meeting(node: &Node, found: &[Constraint], job: Option<Tier>) -> Constraint {
     let mut inputs = node.inputs.iter().flatten().map(|port| &found[port.node.0]);
     let Some(first) = inputs.next() else { return anywhere(job) };
@@ -40,7 +40,7 @@ fn meeting(node: &Node, found: &[Constraint], job: Option<Tier>) -> Constraint {
     if agree { first.clone() } else { anywhere(highest.max(job)) }
 }
 
-/// At any site of the tier.
+/// A constraint that allows any site of the tier.
 fn anywhere(tier: Option<Tier>) -> Constraint {
     Constraint { tier, selector: Selector::default() }
 }

@@ -15,7 +15,7 @@ pub fn uplinks(
 ) -> BTreeMap<Crossing, Uplink> {
     let declared = |table: &str| {
         let options = catalog.tables.get(table).map(|table| table.options.clone()).unwrap_or_default();
-        // It was checked where the table is read or written.
+        // The options were already validated when the table's source or sink was lowered.
         Uplink::parse(&mut Options::new(table, options)).unwrap_or_default()
     };
     let uplink = |((port, tier), into): (&Crossing, &BTreeSet<&str>)| {
@@ -26,7 +26,7 @@ pub fn uplinks(
     crossings.iter().map(uplink).collect()
 }
 
-/// The tables that rows come from.
+/// The source tables upstream of a port.
 fn sources(graph: &Graph, port: Port) -> BTreeSet<&str> {
     let (mut tables, mut from) = (BTreeSet::new(), vec![port]);
     while let Some(port) = from.pop() {

@@ -1,4 +1,5 @@
-//! GROUP BY and SELECT DISTINCT: over both window bounds a window aggregate, which is append-only; else a changelog.
+//! Lowers GROUP BY and SELECT DISTINCT. Grouping by both window bounds gives an append-only window aggregate; anything
+//! else gives a changelog.
 
 use super::expr::{self, is_non_null_literal, to_type};
 use super::rel::{Assign, Rel};
@@ -44,7 +45,8 @@ impl Lowering<'_> {
             return Err(PlannerError::new("GROUPING SETS, CUBE and ROLLUP are not supported", span_of(set))
                 .hint("accepted: GROUP BY with columns and expressions"));
         }
-        // Figures need the pending windows, which costly columns would make an operator.
+        // Time-series aggregates need the pending window assignment, which materializing costly columns would turn into
+        // an operator.
         let has_figures = aggregate.aggr_expr.iter().any(|call| figure_of(call).is_some());
         match has_figures {
             true => rel.plain(&mut self.graph)?,
@@ -65,7 +67,8 @@ impl Lowering<'_> {
         self.grouped(rel, keys, calls).map_err(|error| error.or_at(place.unwrap_or(Span::UNKNOWN)))
     }
 
-    /// Keys and arguments are put over the base, so a costly column that several of them use is made first.
+    /// Materializes costly columns that several keys or arguments use, because these are inlined and would compute them
+    /// repeatedly.
     fn settle(&mut self, rel: &mut Rel, aggregate: &DfAggregate, schema: &DFSchema) -> Result<(), PlannerError> {
         let mut uses = vec![0; rel.columns.len()];
         for expr in aggregate.group_expr.iter().chain(&aggregate.aggr_expr) {
@@ -81,7 +84,7 @@ impl Lowering<'_> {
         Ok(())
     }
 
-    /// `keys` over the base of `rel`. The result's columns: keys, then calls.
+    /// Adds an aggregate. `keys` are expressions over the base of `rel`. The output has the keys, then the calls.
     pub fn grouped(&mut self, rel: Rel, keys: Vec<(Expr, Field)>, calls: Vec<Call>) -> Result<Rel, PlannerError> {
         let role = |role: Role| keys.iter().any(|(key, _)| rel.role_of(key) == role);
         match (&rel.windowing, role(Role::Start) && role(Role::End)) {
@@ -103,7 +106,7 @@ impl Lowering<'_> {
         if rel.changelog {
             return Err(takes_no_changelog("a window aggregate", Span::UNKNOWN));
         }
-        // Positions in the output: of plain keys in order, or of a window column.
+        // Separate the window columns among the keys from the plain keys, which keep their order in the output.
         let window_role = |rel: &Rel, key: &Expr| {
             Some(rel.role_of(key)).filter(|role| matches!(role, Role::Start | Role::End | Role::WindowTime))
         };
@@ -124,7 +127,7 @@ impl Lowering<'_> {
         let takes_over = rel.assign.clone().filter(|assign| over_input && fits_session(assign, &plain.keys));
         let mut inputs: Vec<(Expr, Field)> = plain.keys.clone();
         let column = |rel: &Rel, index: usize| (rel.base.column(index), rel.base.fields[index].clone());
-        // Keys, then what the window needs, then arguments: positions among the expressions to make.
+        // The input expressions to materialize are the keys, then the window's columns, then the arguments.
         let first_window = inputs.len();
         let mut calls = calls;
         if let Some(assign) = &takes_over {
@@ -133,8 +136,8 @@ impl Lowering<'_> {
             }
         } else {
             if rel.assign.is_some() {
-                // Keys, arguments and filters are over a base that the assignment is about to renumber: make them
-                // output columns and read them back.
+                // Materializing the window assignment renumbers the base, so carry keys, arguments and filters through
+                // it as output columns.
                 calls = rel.rebase(&mut plain.keys, calls, [start, end], &mut self.graph)?;
                 inputs.clone_from(&plain.keys);
             }
@@ -212,7 +215,7 @@ impl Lowering<'_> {
             calls = rel.rebase(&mut plain.keys, calls, [], &mut self.graph)?;
         }
         let retracting = rel.changelog;
-        // Late rows are a matter of windows: what rides along for them ends here.
+        // Only windows have late rows, so drop the columns that were carried for the late-row output.
         rel.carry = None;
         let mut inputs = plain.keys.clone();
         push_calls(&mut inputs, &calls);
@@ -237,8 +240,8 @@ impl Lowering<'_> {
 }
 
 impl Rel {
-    /// Makes the pending assignment, with keys, arguments and filters of the calls rewritten to be over the new base.
-    /// The base columns `keep` stay columns, too.
+    /// Materializes the pending window assignment, and rewrites the keys and the calls' arguments and filters over the
+    /// new base. The base columns in `keep` are preserved too.
     fn rebase<const N: usize>(
         &mut self,
         keys: &mut [(Expr, Field)],
@@ -305,7 +308,7 @@ fn push_calls(inputs: &mut Vec<(Expr, Field)>, calls: &[Call]) {
     }
 }
 
-/// `at`: positions of arguments and filters in the order of [`push_calls`].
+/// Builds the plan's aggregates. `at` holds the positions of arguments and filters in the order of [`push_calls`].
 fn aggregates(calls: &[Call], at: &[usize]) -> Vec<Aggregate> {
     let mut at = at.iter().copied();
     let one = |call: &Call| Aggregate {
@@ -320,7 +323,7 @@ fn aggregates(calls: &[Call], at: &[usize]) -> Vec<Aggregate> {
     calls.iter().map(one).collect()
 }
 
-/// Sessions belong to the keys of PARTITION BY; aggregated by others they would be other sessions.
+/// Whether the grouping keys fit the window: session windows must be grouped by exactly their PARTITION BY keys.
 pub fn fits_session(assign: &Assign, keys: &[(Expr, Field)]) -> bool {
     let grouped: Option<BTreeSet<usize>> = keys.iter().map(|(key, _)| column_of(key)).collect();
     !matches!(assign.window, Window::Session { .. }) || grouped == Some(assign.partition_by.iter().copied().collect())
@@ -390,10 +393,10 @@ pub fn call_of(call: &DfExpr, name: &Field, rel: &Rel, schema: &DFSchema) -> Res
     Ok(Call { function, own: None, arg, filter, distinct, out })
 }
 
-/// The condition of a FILTER.
+/// Lowers the condition of an aggregate's FILTER clause.
 pub fn condition(filter: &DfExpr, rel: &Rel, schema: &DFSchema) -> Result<Expr, PlannerError> {
     let lowered = rel.over_base(expr::lower(filter, schema)?);
-    // DataFusion's type coercion casts any value to a condition.
+    // DataFusion's type coercion casts any value to BOOLEAN, so check the type before that cast.
     let made = match &lowered.kind {
         ExprKind::Cast { input, .. } if matches!(filter, DfExpr::Cast(_)) => &input.ty,
         _ => &lowered.ty,
@@ -419,7 +422,7 @@ fn own_call(
     if params.distinct || !params.order_by.is_empty() {
         return refuse(
             " with DISTINCT or ORDER BY is not supported",
-            "accepted: a query with SELECT DISTINCT below it",
+            "accepted: a subquery with SELECT DISTINCT as its input",
         );
     }
     if rel.changelog && !own.retracts {
@@ -427,7 +430,7 @@ fn own_call(
             "accepted: a module that exports `{}{REMOVE}`; or rows that are only inserted",
             shown(&own.reference)
         );
-        return refuse(" takes no rows back, and this query updates rows", &hint);
+        return refuse(" does not support retraction, and this query updates rows", &hint);
     }
     let args = params.args.iter().zip(&own.arguments).map(|(arg, ty)| Ok(to_type(expr::lower(arg, schema)?, ty)));
     let args = args.collect::<Result<Vec<_>, PlannerError>>()?;
@@ -442,7 +445,7 @@ fn own_call(
     Ok(Call { function, own, arg, filter, distinct: false, out })
 }
 
-/// DataFusion averages integers as doubles; the sum of the integers themselves is exact.
+/// Undoes DataFusion's cast of integers to DOUBLE for AVG, so that the sum is exact.
 fn exact(arg: Expr) -> Expr {
     match arg.kind {
         ExprKind::Cast { input, safe: false }

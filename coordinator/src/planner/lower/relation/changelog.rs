@@ -1,4 +1,4 @@
-//! `TO_CHANGELOG` and `FROM_CHANGELOG` are a Calc each: it makes a column of `_op`, or `_op` of a column.
+//! Lowers `TO_CHANGELOG` and `FROM_CHANGELOG` to one Calc each, which converts `_op` to a column or a column to `_op`.
 
 use super::rel::Rel;
 use super::{Lowering, fields, takes_no_changelog};
@@ -67,7 +67,8 @@ impl Lowering<'_> {
     }
 }
 
-/// `_op` by its word. Another one fails the job by a cast that no text passes, which the message shows.
+/// Maps a column's value to `_op`. An unknown value fails the job through a cast that always fails and whose error
+/// shows the value.
 fn kind_of(word: &Expr, words: &[(RowKind, String)]) -> Expr {
     let branches = words.iter().map(|(kind, known)| (equal(word, text(known)), code(*kind))).collect();
     let is_null = Expr::unary(UnaryOp::IsNull, word.clone(), DataType::Boolean);

@@ -1,5 +1,5 @@
-//! A GROUP BY with figures from readings: the operator [`Figures`] makes their parts, an ordinary aggregate behind it sums the
-//! parts, and a projection computes each figure from its sums.
+//! Lowers a GROUP BY with time-series aggregates: the operator [`Figures`] computes their partial values, a regular
+//! aggregate downstream sums these, and a projection computes each result from its sums.
 
 use super::aggregate::{Call, call_of, condition, fits_session};
 use super::expr::{self, to_type};
@@ -17,7 +17,7 @@ use ef_proto::expr::{BinaryOp, Expr, Scalar};
 use ef_proto::plan::{AggregateFunction, Figure, Figures, Measure, OperatorKind, Part, Time};
 use ef_proto::schema::{DataType, Field, Schema};
 
-/// A figure with its value and its time over the base.
+/// A time-series aggregate call, with its value and time as expressions over the base.
 struct Wanted {
     figure: Figure,
     value: Expr,
@@ -26,7 +26,7 @@ struct Wanted {
 }
 
 impl Lowering<'_> {
-    /// `keys`: over the base of `rel`. The result's columns: keys, then calls.
+    /// Lowers the aggregate. `keys` are expressions over the base of `rel`. The output has the keys, then the calls.
     pub fn figures(&mut self, rel: Rel, keys: Vec<(Expr, Field)>, group: &DfAggregate) -> Result<Rel, PlannerError> {
         let (schema, out, first) = (group.input.schema(), fields(&group.schema), keys.len());
         let (mut wanted, mut calls) = (Vec::new(), Vec::new());
@@ -54,7 +54,8 @@ impl Lowering<'_> {
         Ok(sums)
     }
 
-    /// Adds the operator. Returns its rows, and over them the keys and the calls, followed by the sums of all parts.
+    /// Adds the operator that computes the partial values. Returns its output, and the keys and calls rewritten over
+    /// that output; the calls are followed by the sums of all partial values.
     fn parts(
         &mut self,
         rel: Rel,
@@ -99,7 +100,8 @@ impl Lowering<'_> {
             wanted.iter().flat_map(|w| w.figure.measure.parts().iter().map(|part| (w.figure.measure, part)))
         {
             let function = match part {
-                // A window in which no time has passed has one slice with a value. Unlike LAST_VALUE, MAX has two phases.
+                // The value matters only if no time has passed in the window, and then one slice has it. Use MAX, which
+                // unlike LAST_VALUE can run in two phases.
                 Part::Value if has_slices => AggregateFunction::Max,
                 Part::Value => AggregateFunction::LastValue,
                 Part::Amount | Part::Time => AggregateFunction::Sum,
@@ -165,7 +167,7 @@ fn wanted_of(
     Ok(Wanted { figure, value, time: rel.over_base(expr::lower(&params.args[1], schema)?), span })
 }
 
-/// Refuses figures whose readings cannot be put in order, or cannot be divided among the windows.
+/// Rejects time-series aggregates whose input cannot be ordered by event time, or cannot be divided among the windows.
 fn check(rel: &Rel, keys: &[(Expr, Field)], calls: &[Call], wanted: &[Wanted]) -> Result<(), PlannerError> {
     let (name, span) = (wanted[0].figure.measure.sql(), wanted[0].span);
     if rel.changelog {
@@ -182,8 +184,9 @@ fn check(rel: &Rel, keys: &[(Expr, Field)], calls: &[Call], wanted: &[Wanted]) -
         None => !is_windowed,
     };
     if !fits {
-        let hint = "accepted: GROUP BY window_start, window_end and keys directly over the window function; of a SESSION the keys \
-                    of its PARTITION BY. Joins and conditions belong into the table that the window function reads";
+        let hint = "accepted: GROUP BY window_start, window_end and keys directly over the window function; of a \
+         SESSION the keys of its PARTITION BY. Joins and conditions belong in the table that the window \
+         function reads";
         return Err(PlannerError::new(format!("{name} over these windows is not supported"), span).hint(hint));
     }
     let is_time = |time: &Expr| match &rel.assign {

@@ -1,4 +1,4 @@
-//! Translates nodes of the logical plan to operators, a file for each kind of node. A [`rel::Rel`] describes the rows
+//! Translates nodes of the logical plan to operators, with one file per kind of node. A [`rel::Rel`] describes the rows
 //! between them.
 
 pub mod aggregate;
@@ -50,19 +50,18 @@ pub struct Lowering<'a> {
     pub graph: Graph,
     pub sources: Sources,
     pub sides: SideOutputs,
-    /// The places of looked-up tables, by the operator that looks them up.
+    /// The placement of lookup tables, by lookup operator.
     pub places: BTreeMap<NodeId, Constraint>,
-    /// Whether there are conditions above the current node, with only projections between.
+    /// Whether the current node is the input of a filter, with only projections in between.
     pub filtered: bool,
     /// The right side of the current join with FOR SYSTEM_TIME.
     pub versions: Option<Arc<LogicalPlan>>,
-    /// Whether the current node is such a side, or is below one with only nodes between that pass on changes of its
-    /// rows.
+    /// Whether the current node is the right side of a temporal join, or feeds one only through nodes that preserve row versions.
     pub versioned: bool,
 }
 
 impl Lowering<'_> {
-    /// The time to live of an input's rows: from a hint, or that of the job. None: unlimited.
+    /// The state TTL for an input's rows: from a hint, or else the job's. None: unlimited.
     pub fn ttl_ms(&self, rel: &Rel) -> Option<u64> {
         rel.ttl_ms.or(self.settings.state_ttl_ms).filter(|ms| *ms > 0)
     }
@@ -78,14 +77,14 @@ impl Lowering<'_> {
         planned
     }
 
-    /// The rows of a node for an operator that takes no updates: a changelog of insertions becomes plain rows.
+    /// Lowers a node for an operator that accepts no updates. A changelog with only insertions becomes insert-only rows.
     pub fn rows(&mut self, plan: &LogicalPlan) -> Result<Rel, PlannerError> {
         let mut rel = self.plan(plan)?;
         rel.plain(&mut self.graph)?;
         Ok(rel)
     }
 
-    /// As [`Lowering::rows`], for `what`, which takes no updates.
+    /// Like [`Lowering::rows`], but fails if the rows have updates. `what` names the consumer in the error.
     pub fn final_rows(&mut self, plan: &LogicalPlan, what: &str, span: Span) -> Result<Rel, PlannerError> {
         let rel = self.rows(plan)?;
         if rel.changelog { Err(takes_no_changelog(what, span)) } else { Ok(rel) }
@@ -164,7 +163,7 @@ impl Lowering<'_> {
         exprs.iter().map(|expr| expr::lower(expr, schema)).collect()
     }
 
-    /// The inputs become several edges to the next operator.
+    /// Lowers UNION ALL. It needs no operator: the inputs become several edges into the next one.
     pub fn union(&mut self, union: &Union) -> Result<Rel, PlannerError> {
         let names = fields(&union.schema);
         let mut rels = Vec::with_capacity(union.inputs.len());
@@ -174,7 +173,7 @@ impl Lowering<'_> {
             let typed = columns.zip(&names).map(|(column, name)| expr::to_type(column, &name.ty)).collect();
             rel.project(typed, names.clone(), &mut self.graph)?;
             rel.make(&mut self.graph)?;
-            // Carried columns have different positions in rows of different origin.
+            // Drop the columns carried for late rows, because their positions differ between the inputs.
             if rel.base.len() > names.len() {
                 rel.carry = None;
                 rel.make(&mut self.graph)?;
@@ -215,10 +214,10 @@ impl Lowering<'_> {
         let args = node.arg_indices().map_err(datafusion)?;
         let time = node.operator.time_arg();
         if time.is_some() {
-            // Late rows of the table are not those of the new event time.
+            // Rows that are late by the new event time are not the table's late rows, so stop carrying the table's columns.
             rel.carry = None;
             if !self.graph.has_event_time(&rel.ports) {
-                let message = format!("{}: a table below it has no end and no watermark", node.operator.function());
+                let message = format!("{}: an input table is unbounded and has no watermark", node.operator.function());
                 return Err(
                     PlannerError::new(message, node.span).hint("accepted: WATERMARK FOR the time of its messages")
                 );
@@ -275,7 +274,7 @@ pub fn fields(schema: &DFSchema) -> Vec<Field> {
 
 pub fn takes_no_changelog(what: &str, span: Span) -> PlannerError {
     PlannerError::new(format!("{what} over rows that are updated later is not supported"), span)
-        .hint("a GROUP BY on window_start and window_end, or no GROUP BY, below it makes rows that are final")
+        .hint("an input with a GROUP BY on window_start and window_end, or without GROUP BY, has rows that are final")
 }
 
 fn unsupported(plan: &LogicalPlan) -> PlannerError {

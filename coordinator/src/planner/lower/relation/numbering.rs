@@ -6,7 +6,7 @@ use crate::planner::text::error::Span;
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar};
 use ef_proto::plan::{Order, Time};
 
-/// Row numbers without an operator yet.
+/// A pending ROW_NUMBER() for which no operator has been created yet.
 #[derive(Clone, Debug)]
 pub struct Numbering {
     pub keys: Vec<usize>,
@@ -14,22 +14,22 @@ pub struct Numbering {
     pub retracting: bool,
     pub limit: Option<u64>,
     pub ttl_ms: Option<u64>,
-    /// The order is that of time, ascending: rows can be numbered without a bound, and the first one is final.
+    /// Set if the order is by time, ascending: rows can be numbered without a limit, and the first one is final.
     pub time: Option<Time>,
-    /// The order is that of time, descending: of equal rows the last one is the newest.
+    /// Set if the order is by time, descending: among equal rows, the last to arrive is the newest.
     pub newest: Option<Time>,
-    /// There is no order: rows are numbered as they arrive, and none is retracted.
+    /// Whether there is no order: rows are numbered as they arrive, and none is retracted.
     pub any: bool,
-    /// The keys have a window: its end.
+    /// Set if the keys include a window: the column of its end, and the windowing.
     pub window: Option<(usize, Windowing)>,
-    /// The rows are numbered from the last one by event time, which is this column.
+    /// The event time column, if rows are ordered by it, descending.
     pub latest: Option<usize>,
-    /// The place of the call.
+    /// The SQL position of the call.
     pub span: Span,
 }
 
 impl Numbering {
-    /// If the first row is the last one by event time: the columns of the time and of the key.
+    /// If this keeps only the latest row of each key by event time, returns the time column and the key columns.
     pub fn versions(&self) -> Option<(usize, &[usize])> {
         Some((self.latest.filter(|_| self.limit == Some(1) && !self.retracting)?, &self.keys))
     }
@@ -44,8 +44,8 @@ impl Numbering {
         if self.limit.is_some() { self.window.is_some() } else { self.time.is_some() }
     }
 
-    /// Takes the bound out of a condition over the base, in which column `at` is the number. Returns the remaining
-    /// condition.
+    /// Extracts the row limit from a condition over the base, in which column `at` is the row number. Returns the
+    /// remaining condition.
     pub fn restrict(&mut self, predicate: Expr, at: usize) -> Option<Expr> {
         if let ExprKind::Binary { op: BinaryOp::And, left, right } = predicate.kind {
             let (left, right) = (self.restrict(*left, at), self.restrict(*right, at));
@@ -57,10 +57,10 @@ impl Numbering {
     }
 }
 
-/// The highest number that passes, and whether all lower ones do.
+/// The highest row number that satisfies the predicate, and whether all lower ones do.
 fn bound(predicate: &Expr, at: usize) -> Option<(u64, bool)> {
     let (op, left, right) = match &predicate.kind {
-        // A condition that is never true, as the optimizer writes it: it has taken the bound's place.
+        // The optimizer replaces a bound that is never true by FALSE or NULL.
         ExprKind::Literal(Scalar::Boolean(false) | Scalar::Null) => return Some((1, false)),
         ExprKind::Binary { op: BinaryOp::Or, left, right } => {
             return Some((bound(left, at)?.0.max(bound(right, at)?.0), false));

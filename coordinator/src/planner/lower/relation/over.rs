@@ -1,4 +1,4 @@
-//! `f(…) OVER (PARTITION BY … ORDER BY time …)`: appends to each row results over the rows before it.
+//! Lowers `f(…) OVER (PARTITION BY … ORDER BY time …)`, which appends to each row the results over its preceding rows.
 
 use super::aggregate::{Call, call_of};
 use super::rel::{Columns, Rel};
@@ -14,7 +14,7 @@ use ef_proto::expr::{ExprKind, Scalar};
 use ef_proto::plan::{self, Frame, FrameUnit, Framed, Lag, OperatorKind, Order, Over, OverCall, Time, TopN};
 use ef_proto::schema::DataType;
 
-/// The name of a column that is added for the operator to read.
+/// The name of a column that is added as an argument of the operator.
 const ARGUMENT: &str = "argument";
 
 impl Lowering<'_> {
@@ -101,7 +101,8 @@ impl Lowering<'_> {
                 let is_total =
                     |call: &OverCall| matches!(call, OverCall::Framed(call) if call.frame.preceding.is_none());
                 if !made.iter().all(is_total) {
-                    let message = "an OVER window by a column that is no time attribute has a beginning";
+                    let message =
+                        "an OVER window ordered by a column that is not a time attribute cannot have a bounded frame";
                     return Err(PlannerError::new(message, span)
                         .hint("accepted: COUNT, SUM and others over UNBOUNDED PRECEDING; frames and LAG by the column of a WATERMARK"));
                 }
@@ -123,8 +124,8 @@ impl Lowering<'_> {
         Ok(out)
     }
 
-    /// `ORDER BY ts, …`: a row is emitted when event time has reached it. Rows of equal time are ordered by the other
-    /// columns.
+    /// Lowers `ORDER BY ts, …`: a row is emitted when the watermark reaches it. Rows of equal time are ordered by the
+    /// other columns.
     pub fn sorted(&mut self, sort: &Sort) -> Result<Rel, PlannerError> {
         let order = order(sort);
         let mut rel = match order {
@@ -173,12 +174,12 @@ pub fn row_number() -> OverCall {
     OverCall::Framed(Framed { aggregate, frame })
 }
 
-/// The ORDER BY column if it is no time: as in Flink a single one, ascending.
+/// The ORDER BY column if it is not a time attribute. As in Flink, it must be a single ascending column.
 fn value<'a>(call: &'a WindowFunction, window: &Window) -> Option<&'a SortExpr> {
     let [sort] = call.params.order_by.as_slice() else { return None };
     let DfExpr::Column(column) = &sort.expr else { return None };
     let at = window.input.schema().maybe_index_of_column(column).filter(|_| sort.asc)?;
-    // A timestamp that is no time attribute lacks its WATERMARK or has lost it, which must be reported.
+    // Exclude timestamps: one that is not a time attribute lacks or has lost its WATERMARK, which must be reported.
     let is_time = matches!(window.input.schema().field(at).data_type(), arrow_schema::DataType::Timestamp(..));
     (!is_time && attribute(&window.input, at).is_err()).then_some(sort)
 }
@@ -201,12 +202,12 @@ pub fn time(call: &WindowFunction, window: &Window, rel: &Rel, span: Span) -> Re
     match attribute(&window.input, at) {
         Ok(Attribute::Processing) => Ok(Time::Processing),
         Ok(Attribute::Event) if rel.role(at).is_time() => Ok(Time::Event { column: at }),
-        Ok(Attribute::Event) => refuse(format!("is ordered by `{}`, which is no time attribute here", column.name)),
-        Err(why) => refuse(format!("is ordered by `{}`, which is no time attribute: {why}", column.name)),
+        Ok(Attribute::Event) => refuse(format!("is ordered by `{}`, which is not a time attribute here", column.name)),
+        Err(why) => refuse(format!("is ordered by `{}`, which is not a time attribute: {why}", column.name)),
     }
 }
 
-/// The rewrite of calls has replaced RANGE by GROUPS with milliseconds.
+/// Converts the window frame. The rewrite phase has already encoded RANGE as GROUPS with bounds in milliseconds.
 fn frame(call: &WindowFunction, span: Span) -> Result<Frame, PlannerError> {
     let frame = &call.params.window_frame;
     let unit = if frame.units == WindowFrameUnits::Rows { FrameUnit::Rows } else { FrameUnit::Range };

@@ -27,8 +27,10 @@ impl Lowering<'_> {
         if let Time::Event { column } = time
             && !rel.role(column).is_time()
         {
-            let what =
-                format!("MATCH_RECOGNIZE is ordered by `{}`, which is no time attribute here", rel.names[column].name);
+            let what = format!(
+                "MATCH_RECOGNIZE is ordered by `{}`, which is not a time attribute here",
+                rel.names[column].name
+            );
             return Err(PlannerError::new(what, node.span).hint("accepted: the column of a WATERMARK"));
         }
         let keys: Vec<usize> = node.partition_by.iter().map(index).collect::<Result<_, _>>()?;

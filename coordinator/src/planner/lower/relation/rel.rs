@@ -1,8 +1,8 @@
-//! The rows between two operators while the plan is lowered: their origin, and a Calc that is still pending.
+//! A relation during lowering: the operator outputs that deliver its rows (the base), and a Calc that is still pending.
 //!
-//! Projections and filters are merged into the pending Calc by substitution. It becomes one operator when a node needs
-//! real columns. Costly expressions are never computed twice: if a projection or filter would repeat one, the Calc below
-//! it is made first.
+//! Projections and filters are merged into the pending Calc by substitution. It is materialized as one operator when a
+//! node needs real columns. Costly expressions are never computed twice: if a projection or filter would repeat one,
+//! the pending Calc is materialized first.
 
 use super::expr::is_cheap;
 use super::numbering::Numbering;
@@ -15,23 +15,23 @@ use ef_proto::plan::{Calc, OperatorKind, Time, Window, WindowAssign};
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeSet;
 
-/// Limit for the repeated parts of expressions.
+/// Maximum number of expression nodes that may be duplicated to keep a Calc pending.
 const REPEATED_MAX: usize = 1000;
 
-/// A pending window TVF. A matching GROUP BY takes it over, so that it needs no operator.
+/// A pending window TVF. A matching GROUP BY absorbs it, so that it needs no operator of its own.
 #[derive(Clone, Debug)]
 pub struct Assign {
     pub window: Window,
     pub time: Time,
     pub zone: Option<String>,
-    /// Columns of the base.
+    /// The PARTITION BY columns of a session window, as indices into the base.
     pub partition_by: Vec<usize>,
-    /// Pending Calcs, each over the one before it. They run below a GROUP BY that takes over the sessions, and after
-    /// sessions that are emitted, which need all rows.
+    /// A chain of pending Calcs. They run before a GROUP BY that absorbs the sessions, or else after the session
+    /// operator, which needs all rows.
     pub shared: Vec<Rel>,
 }
 
-/// Source columns that are carried for the late rows of the first window aggregate.
+/// Source columns that are carried along so that the first window aggregate can output its late rows in full.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Carry {
     /// The source table.
@@ -49,42 +49,42 @@ pub struct Rel {
     pub roles: Vec<Role>,
     pub windowing: Option<Windowing>,
     pub changelog: bool,
-    /// The changelog has no retractions. Operators that accept changelogs still read it as one, because their ids and
-    /// state depend on it; for others see [`Rel::plain`].
+    /// Whether the changelog has no retractions. Operators that accept changelogs still read it as one, because their
+    /// ids and state depend on that; for others see [`Rel::plain`].
     pub inserts: bool,
     pub assign: Option<Assign>,
-    /// Pending row numbers: the last base column.
+    /// A pending ROW_NUMBER(), which is the last base column.
     pub numbering: Option<Numbering>,
     pub carry: Option<Carry>,
-    /// The time to live from a hint; 0: unlimited.
+    /// The state TTL from a hint; 0 means unlimited.
     pub ttl_ms: Option<u64>,
-    /// Over the base.
+    /// The pending filter, as an expression over the base.
     pub filter: Option<Expr>,
-    /// Over the base, one for each column of the logical plan's node.
+    /// The pending projection: one expression over the base for each column of the logical plan's node.
     pub columns: Vec<Expr>,
     pub names: Vec<Field>,
 }
 
-/// An input whose columns have been made.
+/// An operator input whose requested columns have been materialized.
 pub struct Made {
     pub ports: Vec<Port>,
-    /// Without `_op`.
+    /// The columns, without `_op`.
     pub schema: Schema,
-    /// There are no retractions.
+    /// Whether the input has no retractions.
     pub inserts: bool,
     /// The position of each requested expression.
     pub at: Vec<usize>,
     pub carry: Option<Carry>,
 }
 
-/// Expressions that are to become the columns of a relation, with their names.
+/// A list of named expressions that will become the columns of a relation.
 pub struct Columns {
     pub exprs: Vec<Expr>,
     pub names: Vec<Field>,
 }
 
 impl Columns {
-    /// The columns of `rel` as they are. An operator that reads more adds it behind them.
+    /// Starts with the current columns of `rel`. An operator that needs more appends them.
     pub fn of(rel: &Rel) -> Columns {
         let exprs = rel.columns.iter().enumerate().map(|(at, column)| Expr::column(at, column.ty.clone()));
         Columns { exprs: exprs.collect(), names: rel.names.clone() }
@@ -106,7 +106,7 @@ impl Columns {
 }
 
 impl Rel {
-    /// All columns of these ports.
+    /// A relation with all columns of these ports and nothing pending.
     pub fn of(ports: Vec<Port>, base: Schema, changelog: bool) -> Rel {
         let columns = identity(&base);
         Rel {
@@ -148,13 +148,13 @@ impl Rel {
         self.roles.iter().position(|found| *found == role)
     }
 
-    /// From an expression over the output to one over the base.
+    /// Rewrites an expression over the output columns into one over the base.
     pub fn over_base(&self, expr: Expr) -> Expr {
         expr.substitute(&self.columns)
     }
 
-    /// Whether it is cheaper to compute these columns again than to make an operator now: row numbers are pending, and a
-    /// condition may still bound them. The limit stops columns that double each other.
+    /// Whether to recompute columns rather than materialize now, because a later condition may still bound the pending
+    /// ROW_NUMBER(). `REPEATED_MAX` prevents exponential growth of the expressions.
     fn waits_for_bound(&self, uses: &[usize]) -> bool {
         let repeated = || uses.iter().zip(&self.columns).map(|(uses, column)| uses * parts(column)).sum::<usize>();
         self.numbering.as_ref().is_some_and(Numbering::waits) && repeated() <= REPEATED_MAX
@@ -194,8 +194,8 @@ impl Rel {
         Ok(())
     }
 
-    /// Makes operators of everything pending. The output columns are then the first columns of the ports, in order;
-    /// carried ones follow.
+    /// Materializes everything pending as operators. The output columns are then the first columns of the ports, in
+    /// order; carried columns follow.
     pub fn make(&mut self, graph: &mut Graph) -> Result<(), PlannerError> {
         self.make_assign(graph)?;
         self.make_numbering(graph)?;
@@ -208,7 +208,7 @@ impl Rel {
         if self.changelog && self.inserts { self.calculate(graph, true) } else { Ok(()) }
     }
 
-    /// Makes the pending Calc, unless it changes nothing. `plain`: without `_op`.
+    /// Materializes the pending Calc, unless it changes nothing. If `plain`, the output has no `_op`.
     fn calculate(&mut self, graph: &mut Graph, plain: bool) -> Result<(), PlannerError> {
         let visible = self.columns.len();
         let mut made = Columns { exprs: std::mem::take(&mut self.columns), names: std::mem::take(&mut self.names) };
@@ -239,8 +239,8 @@ impl Rel {
         Ok(())
     }
 
-    /// Makes operators for costly columns, so that these are computed once. Sessions stay pending: a GROUP BY may take
-    /// them over.
+    /// Materializes costly columns, so that they are computed once. Session windows stay pending, because a GROUP BY
+    /// may absorb them.
     pub fn make_costly(&mut self, graph: &mut Graph) -> Result<(), PlannerError> {
         match &self.assign {
             Some(Assign { window: Window::Session { .. }, .. }) => {
@@ -283,7 +283,7 @@ impl Rel {
         self.filter = self.filter.take().map(moved);
     }
 
-    /// Makes pending sessions, then the Calcs that their rows share.
+    /// Materializes the pending session windows, then their shared Calcs.
     fn make_shared(&mut self, mut assign: Assign, graph: &mut Graph) -> Result<(), PlannerError> {
         let shared = std::mem::take(&mut assign.shared);
         let bounds = self.base.fields.split_off(self.base.len() - 3);
@@ -303,8 +303,8 @@ impl Rel {
         Ok(())
     }
 
-    /// Makes an input with a column for each of `exprs` (over the base; no pending assignment), filtered. Plain columns
-    /// keep the base's order, so that it makes no difference to the positions whether a Calc was needed.
+    /// Materializes the filtered input with a column for each of `exprs` (over the base, without pending window
+    /// columns). Plain columns keep the base's order, so that positions do not depend on whether a Calc was needed.
     pub fn make_columns(mut self, exprs: &[(Expr, Field)], graph: &mut Graph) -> Result<Made, PlannerError> {
         debug_assert!(self.assign.is_none() || exprs.iter().all(|(expr, _)| below(expr, self.delivered())));
         self.drop_assign(graph)?;
@@ -313,7 +313,7 @@ impl Rel {
             plain.extend(&carry.columns);
         }
         if plain.is_empty() && exprs.is_empty() && !self.base.is_empty() {
-            // Rows must have a column to be counted by.
+            // Keep at least one column, so that rows can be counted.
             plain.insert(0);
         }
         let names = plain.iter().map(|index| self.base.fields[*index].clone()).collect();
@@ -325,7 +325,7 @@ impl Rel {
         Ok(Made { ports: self.ports, schema: self.base, inserts, at, carry: self.carry })
     }
 
-    /// The pending window assignment as an operator, over the columns that are needed.
+    /// Materializes the pending window assignment as an operator, over only the columns that are needed.
     fn make_assign(&mut self, graph: &mut Graph) -> Result<(), PlannerError> {
         let Some(mut assign) = self.assign.take() else { return Ok(()) };
         let is_session = matches!(assign.window, Window::Session { .. });
@@ -380,7 +380,7 @@ impl Rel {
         Ok(())
     }
 
-    /// The pending assignment becomes an aggregate's business.
+    /// Removes the pending window assignment, because an aggregate absorbs it.
     fn drop_assign(&mut self, graph: &mut Graph) -> Result<(), PlannerError> {
         let Some(assign) = self.assign.take() else { return Ok(()) };
         let delivered = self.base.len() - 3;

@@ -1,13 +1,13 @@
-//! The roles of columns in windows.
+//! Tracks which columns are time attributes or window bounds.
 
 use ef_proto::plan::Window;
 
-/// The role of a column in windows.
+/// Whether a column is a time attribute, a window bound, or a plain column.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
     #[default]
     Plain,
-    /// The column of the source's watermark.
+    /// The event time column, on which the source's watermark is defined.
     Rowtime,
     Start,
     End,
@@ -21,12 +21,12 @@ impl Role {
     }
 }
 
-/// The windows that rows carry in their columns of role Start and End.
+/// Describes the windows whose bounds are in a relation's `Start` and `End` columns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Windowing {
     /// The definition of the window TVF.
     pub window: Window,
     pub processing: bool,
-    /// The time zone of the windows. None: UTC, or the rows' own.
+    /// The time zone of the windows. None: UTC, or the time column has no zone.
     pub zone: Option<String>,
 }

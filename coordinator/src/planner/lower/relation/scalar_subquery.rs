@@ -1,4 +1,4 @@
-//! The row of a scalar subquery: at most one for each key; a second one is an error.
+//! Lowers a scalar subquery, which must have at most one row per key; a second row is an error.
 
 use super::expr::{self, to_type};
 use super::rel::Rel;
@@ -8,7 +8,7 @@ use datafusion_expr::{Aggregate, Expr as DfExpr};
 use ef_proto::plan::{OperatorKind, Order, TopN};
 
 impl Lowering<'_> {
-    /// `value`: the selected value of the row.
+    /// Adds the operator that enforces a single row. `value` is the subquery's selected expression.
     pub fn only_row(&mut self, aggregate: &Aggregate, value: &DfExpr) -> Result<Rel, PlannerError> {
         let mut rel = self.plan(&aggregate.input)?;
         let names = fields(&aggregate.schema);

@@ -1,5 +1,5 @@
-//! Sessions that no GROUP BY takes over: an aggregate collects the rows of each session, and emits them with its bounds
-//! when it closes.
+//! Lowers session windows that no GROUP BY absorbs: an aggregate collects the rows of each session, and emits them with
+//! the session's bounds when it closes.
 
 use super::rel::{Assign, Rel};
 use super::roles::Role;
@@ -14,14 +14,14 @@ use ef_proto::schema::{DataType, Field, Schema};
 const BOUNDS: usize = 3;
 
 impl Rel {
-    /// Makes rows of the pending sessions `assign`, with the base columns `kept`.
+    /// Materializes the pending session windows `assign`, keeping the base columns `kept`.
     pub fn make_sessions(&mut self, assign: Assign, kept: &[usize], graph: &mut Graph) -> Result<(), PlannerError> {
         let delivered = self.base.len() - BOUNDS;
         let bounds = self.base.fields.split_off(delivered);
         let column = |index: usize| self.base.column(index);
         let field = |index: usize| self.base.fields[index].clone();
 
-        // Keys, the time, and the whole row.
+        // The aggregate's input has the keys, the time, and the whole row as one value.
         let mut inputs = assign.partition_by.clone();
         let time = match assign.time {
             Time::Event { column } => {
@@ -67,7 +67,7 @@ impl Rel {
         });
         let sessions = graph.add(kind, vec![below.ports], Schema::new(fields), false);
 
-        // The array comes last.
+        // Move the array to the last column, where UNNEST expects it.
         let mut project: Vec<Expr> =
             bounds.iter().enumerate().map(|(i, bound)| Expr::column(first + 1 + i, bound.ty.clone())).collect();
         project.push(Expr::column(first, rows.clone()));
@@ -81,7 +81,7 @@ impl Rel {
         let schema = Schema::new(fields);
         self.ports = vec![graph.add(OperatorKind::Unnest(unnest), vec![vec![calc]], schema.clone(), false)];
 
-        // The rows are older than the watermark by now; the time of their session is not.
+        // The rows' own times are now behind the watermark, so only the session's time remains a time attribute.
         self.roles = vec![Role::Plain; schema.len()];
         self.roles[..BOUNDS].copy_from_slice(&[Role::Start, Role::End, Role::WindowTime]);
         self.base = schema;

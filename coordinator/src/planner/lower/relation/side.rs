@@ -1,4 +1,4 @@
-//! `'late.table'` and `'error.table'`: the tables for late rows, and for rows that no decoder could read.
+//! Side outputs: `'late.table'` receives late rows, and `'error.table'` rows that could not be decoded.
 
 use super::expr::to_type;
 use super::rel::{Carry, Rel};
@@ -26,7 +26,7 @@ struct Late {
 }
 
 impl SideOutputs {
-    /// A window aggregate whose late rows carry the columns of a table.
+    /// Registers a window aggregate whose late rows carry the columns of a table.
     pub fn late(&mut self, node: NodeId, carry: Carry, schema: Schema) {
         let late = Late { port: Port { node, output: Output::Late }, carry, schema };
         if !self.late.iter().any(|found| found.port == late.port) {

@@ -1,4 +1,4 @@
-//! One sink operator a target for the whole job: several INSERTs into a table feed the same one.
+//! Lowers sinks. Each target has one sink operator for the whole job, which all INSERTs into that table feed.
 
 use super::rel::Rel;
 use crate::planner::bind::bound::{Insert, Target};
@@ -12,7 +12,7 @@ use ef_proto::place::Constraint;
 use ef_proto::plan::{Calc, Guard, OperatorKind, Score, Sink};
 use ef_proto::schema::{DataType, Schema};
 
-/// What is to be written, in the order in which the file names the targets.
+/// The job's sink targets and their inputs, in file order.
 #[derive(Default)]
 pub struct Sinks {
     targets: Vec<Written>,
@@ -26,23 +26,23 @@ struct Written {
 
 struct Input {
     ports: Vec<Port>,
-    /// Without `_op`.
+    /// The columns, without `_op`.
     schema: Schema,
     changelog: bool,
     /// See [`Rel::inserts`].
     inserts: bool,
 }
 
-/// What a target becomes.
+/// The sink operator for a target, and how its inputs must be adapted.
 struct Resolved {
     sink: Sink,
     schema: Schema,
-    /// It gets the kind of each row.
+    /// Whether the sink receives the row kind (`_op`).
     with_op: bool,
     constraint: Constraint,
-    /// Inputs of whose rows the last one of each primary key is to be kept in front of the sink.
+    /// For each input, whether it must be deduplicated to the last row per primary key before the sink.
     kept: Vec<bool>,
-    /// None: the sink has no table.
+    /// The table's options. None for the stdout sink, which has no table.
     given: Option<Given>,
 }
 
@@ -51,9 +51,9 @@ impl Sinks {
         rel.carry = None;
         rel.make(graph)?;
         if let Some(field) = rel.base.fields.iter().find(|field| field.ty == DataType::Interval) {
-            let message = format!("column `{}` is an INTERVAL, which has no place in a table", field.name);
+            let message = format!("column `{}` is an INTERVAL, which cannot be written to a table", field.name);
             return Err(
-                PlannerError::new(message, insert.span).hint("accepted: a number, as of TIMESTAMPDIFF(SECOND, a, b)")
+                PlannerError::new(message, insert.span).hint("accepted: a number, such as TIMESTAMPDIFF(SECOND, a, b)")
             );
         }
         let input = Input { ports: rel.ports, schema: rel.base, changelog: rel.changelog, inserts: rel.inserts };
@@ -61,7 +61,7 @@ impl Sinks {
         Ok(())
     }
 
-    /// Rows of a side output, already in the table's columns.
+    /// Adds a side output whose rows already have the table's columns.
     pub fn add_side(&mut self, table: &str, ports: Vec<Port>, schema: Schema, span: Span) {
         let input = Input { ports, schema, changelog: false, inserts: false };
         self.target(Target::Table(table.to_string()), span).inputs.push(input);
@@ -75,7 +75,7 @@ impl Sinks {
         &mut self.targets[at]
     }
 
-    /// The sinks, and where their tables are. `ttl_ms`: how long rows are kept that do not change.
+    /// Adds the sink operators and returns their placement constraints. `ttl_ms` is the state TTL for deduplication.
     pub fn finish(
         self,
         catalog: &Catalog,
@@ -86,13 +86,13 @@ impl Sinks {
     }
 }
 
-/// A changelog that takes nothing back, without `_op`. `schema` without it, too.
+/// Drops `_op` from a changelog that has no retractions. `schema` excludes `_op`.
 fn plain(graph: &mut Graph, ports: Vec<Port>, schema: &Schema) -> Vec<Port> {
     let kind = OperatorKind::Calc(Calc { filter: None, project: identity(schema) });
     vec![graph.add(kind, vec![ports], schema.clone(), false)]
 }
 
-/// The operator that counts the rows of a table of guards. The table's sink gets no rows.
+/// The operator that counts the rows written to a model guard table. The table's sink itself gets no rows.
 fn guard(table: &Table, changelog: bool) -> Result<Guard, PlannerError> {
     let fields = table.sink_schema().fields;
     let guards: Vec<String> = fields.iter().skip(2).map(|field| field.name.clone()).collect();
@@ -120,7 +120,7 @@ impl Written {
         let changelog = self.inputs.iter().any(|input| input.changelog);
         let updates = self.inputs.iter().any(|input| input.changelog && !input.inserts);
         let resolved = match self.resolve(changelog, catalog, graph) {
-            // Rows that are only inserted go into every table.
+            // A changelog without updates can also be written to an append-only table.
             Err(_) if changelog && !updates => self.resolve(false, catalog, graph)?,
             resolved => resolved?,
         };
@@ -153,7 +153,7 @@ impl Written {
         Ok((port.node, constraint))
     }
 
-    /// `changelog`: the rows may take others back.
+    /// Resolves the target's connector and format. `changelog` is whether the input may retract rows.
     fn resolve(&self, changelog: bool, catalog: &Catalog, graph: &Graph) -> Result<Resolved, PlannerError> {
         let name = match &self.target {
             Target::Stdout => {
@@ -179,7 +179,7 @@ impl Written {
         let schema = table.sink_schema();
         let mut given = Given::new(name, &table.options, &schema, &table.primary_key);
         given.changelog = changelog;
-        // What is wrong with a changelog is wrong with the query, not with the table.
+        // A format that cannot take a changelog is reported at the query, not at the table.
         let ((connector, format), mut options) =
             given.sample(ef_connectors::parse_sink).map_err(|error| match changelog && error.key == "format" {
                 true => PlannerError::new(error.message, self.span),
@@ -210,8 +210,8 @@ impl Written {
         )
     }
 
-    /// A row by which the sink is updated is one row of the query. Returns for each input whether it is not, but its last row is
-    /// the right one: places of a Top-N whose rows are kept by name.
+    /// Checks that the sink's primary key identifies one row of the query. Returns, for each input, whether it must be
+    /// deduplicated first, which is the case for a Top-N whose row number is not part of the key.
     fn check_updates(
         &self,
         table: &str,

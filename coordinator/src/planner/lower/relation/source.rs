@@ -1,4 +1,4 @@
-//! One source operator a table for the whole job, with the columns that anybody reads.
+//! Lowers sources. Each table has one source operator for the whole job, with the columns that any query reads.
 
 use super::expr;
 use super::rel::{Carry, Rel};
@@ -34,9 +34,9 @@ use std::sync::Arc;
 /// The tables that the job reads.
 pub struct Sources {
     tables: BTreeMap<String, Used>,
-    /// The value of METADATA column `site`. It stands in no operator's id, because a source is its table there.
+    /// The value of the METADATA column `site`. It affects no operator id, because a source is identified by its table.
     site: String,
-    /// For how long the newest row of each key is kept. None: for ever.
+    /// How long the newest row of each key is retained. None: forever.
     ttl_ms: Option<u64>,
     /// See [`Settings::events_duplicate`].
     events_duplicate: bool,
@@ -44,18 +44,18 @@ pub struct Sources {
 
 struct Used {
     table: Arc<Table>,
-    /// Positions in the table's columns.
+    /// Indices of the table's columns that are read.
     columns: BTreeSet<usize>,
     common: SourceCommon,
     progress: Progress,
     port: Option<Port>,
-    /// A join with FOR SYSTEM_TIME asks which row of a key is the newest.
+    /// Whether the table is the versioned side of a temporal join.
     versioned: bool,
-    /// The last column of the source says whether a row is there or gone ([`ROW_KIND`]).
+    /// Whether the source's last column marks deleted rows ([`ROW_KIND`]).
     deletes: bool,
 }
 
-/// A source as made, for its side outputs.
+/// A source operator and the tables for its side outputs.
 pub struct Side<'a> {
     pub table: &'a Table,
     pub port: Port,
@@ -64,7 +64,7 @@ pub struct Side<'a> {
 }
 
 impl Sources {
-    /// Looks through all queries for what they read of each table.
+    /// Collects the columns that all queries read from each table.
     pub fn new(
         inserts: &[Insert],
         catalog: &Catalog,
@@ -124,19 +124,19 @@ impl Sources {
                     return Err(fail("does not exist").hint(near(column, names)));
                 }
                 if option == "residency.columns" && used.table.watermark.as_ref().is_some_and(|w| w.reads(column)) {
-                    let what = "makes the WATERMARK, which goes wherever rows of the table go";
+                    let what = "is used by the WATERMARK, which is sent wherever rows of the table are sent";
                     return Err(fail(what).hint("accepted: columns that the WATERMARK does not read"));
                 }
             }
-            // A `late.table` asks for late rows, and a source that looks ahead has none.
+            // With a `late.table`, do not look ahead: a source that looks ahead never has late rows.
             let usual = if used.common.late_table.is_some() { Progress::ByRow } else { Progress::LookAhead };
             used.progress = settings.progress.unwrap_or(usual);
             if used.common.late_table.is_some() {
-                // A late row is written whole.
+                // Late rows are written with all their columns.
                 used.columns.extend(0..used.table.columns.len());
             }
             if used.columns.is_empty() {
-                // Rows must have a column to be counted by.
+                // Keep at least one column, so that rows can be counted.
                 let physical = used.table.columns.iter().position(|c| matches!(c.kind, ColumnKind::Physical));
                 used.columns.insert(physical.unwrap_or(0));
             }
@@ -149,7 +149,7 @@ impl Sources {
         let connector = table.connector();
         let is_for = |wanted| ef_connectors::names(wanted).any(|name| name == connector);
         if is_for(Use::LookedUp) && !is_for(Use::Read) {
-            let message = format!("table `{}` with 'connector' = '{connector}' is no stream to read", table.name);
+            let message = format!("table `{}` with 'connector' = '{connector}' cannot be read as a stream", table.name);
             let hint = "accepted: JOIN it FOR SYSTEM_TIME AS OF o.proc_time ON …, or INSERT INTO it";
             return Err(PlannerError::new(message, table.place_of("connector")).hint(hint));
         }
@@ -169,8 +169,8 @@ impl Sources {
         Ok(())
     }
 
-    /// The scan's columns of the shared source. `versions`: for a join that takes changes of rows, also from a table that others
-    /// read as plain rows.
+    /// Returns the scan's columns of the shared source. `versions` is set for a temporal join, which reads changes even
+    /// from a table that other queries read as insert-only rows.
     pub fn scan(&mut self, scan: &TableScan, versions: bool, graph: &mut Graph) -> Result<Rel, PlannerError> {
         let name = &table_of(scan)?.name;
         if scan.fetch.is_some() {
@@ -213,7 +213,7 @@ impl Sources {
         {
             rel.roles[at] = Role::Rowtime;
         }
-        // No window takes rows that change, so none of them is late.
+        // Windows do not accept changelogs, so a changelog has no late rows.
         if used.common.late_table.is_some() && !changelog {
             rel.carry = Some(Carry { table: name.clone(), columns: (0..used.columns.len()).collect() });
         }
@@ -225,12 +225,12 @@ impl Sources {
         Ok(rel)
     }
 
-    /// Where the tables are whose sources have been made.
+    /// The placement constraint of each source created so far.
     pub fn constraints(&self) -> BTreeMap<NodeId, Constraint> {
         self.tables.values().filter_map(|used| Some((used.port?.node, used.common.constraint.clone()))).collect()
     }
 
-    /// Of the tables whose sources have been made: the column of `'site.key'`, and those that name the site.
+    /// For each source, its `'site.key'` column and the columns that hold the site's name.
     pub fn site_keys(&self) -> BTreeMap<NodeId, Vec<String>> {
         let keys = |used: &Used| {
             let named = used.table.columns.iter().filter(|column| used.table.names_site(column));
@@ -239,7 +239,7 @@ impl Sources {
         self.tables.values().filter_map(|used| Some((used.port?.node, keys(used)))).collect()
     }
 
-    /// `'scan.parallelism'` of the tables whose sources have been made.
+    /// The `'scan.parallelism'` of each source that sets it.
     pub fn parallelisms(&self) -> impl Iterator<Item = (NodeId, u32)> {
         self.tables.values().filter_map(|used| Some((used.port?.node, used.common.parallelism?)))
     }
@@ -248,12 +248,12 @@ impl Sources {
         self.tables.values().filter_map(|used| Some((used.port?.node, used.common.residency.clone()))).collect()
     }
 
-    /// `'offline.max-hold'` of the tables whose sources have been made.
+    /// The `'offline.max-hold'` of each source that sets it.
     pub fn max_holds_ms(&self) -> BTreeMap<NodeId, u64> {
         self.tables.values().filter_map(|used| Some((used.port?.node, used.common.max_hold_ms?))).collect()
     }
 
-    /// The sources that have been made.
+    /// The sources created so far.
     pub fn made(&self) -> impl Iterator<Item = Side<'_>> {
         self.tables.values().filter_map(|used| {
             Some(Side {
@@ -267,22 +267,23 @@ impl Sources {
 }
 
 impl Used {
-    /// Each record replaces the row of its key.
+    /// Whether each record replaces the row of its key.
     fn is_upsert(&self) -> bool {
         self.table.connector() == "upsert-kafka"
     }
 
-    /// The newest row of each key, as a changelog; also of keys whose row is gone, as the last column says.
+    /// Adds an operator that emits the newest row of each key as a changelog, including rows that the last column marks
+    /// as deleted.
     fn newest(&self, source: Port, ttl_ms: Option<u64>, graph: &mut Graph) -> Port {
         let schema = graph.nodes[source.node.0].schema.clone();
         let keys = self.table.primary_key.iter().filter_map(|name| schema.index_of(name)).collect();
-        // By processing time the row that came last is first, whatever the order says.
+        // With processing time the last row to arrive wins, so this order has no effect.
         let order = vec![Order { column: schema.len() - 1, descending: true, nulls_first: false }];
         let newest = TopN { keys, order, limit: 1, ttl_ms, time: Some(Time::Processing), ..TopN::default() };
         graph.add(OperatorKind::TopN(newest), vec![vec![source]], schema, true)
     }
 
-    /// The changes of a table whose events may come more than once: each leaves once.
+    /// Deduplicates the changelog of a table whose events may be delivered more than once.
     fn once(&self, source: Port, ttl_ms: Option<u64>, graph: &mut Graph) -> Port {
         let mut schema = graph.nodes[source.node.0].schema.clone();
         schema.fields.pop();
@@ -326,7 +327,7 @@ impl Used {
             physical.fields.iter().cloned().chain(metadata.iter().map(|(field, _)| field.clone())).collect();
         let readable = Schema::new(readable);
         let scope = DFSchema::try_from(readable.to_arrow().as_ref().clone()).map_err(datafusion)?;
-        // What expressions read there: the columns, and the site's name in place of a column of it.
+        // The value of each readable column: the column itself, or the site's name for a `site` METADATA column.
         let mut values = identity(&readable);
         for column in table.columns.iter().filter(|column| table.names_site(column)) {
             let at = readable.index_of(&column.field.name).expect("declared by the same table");
@@ -365,7 +366,7 @@ impl Used {
                 progress: if connector.is_bounded() { self.progress } else { Progress::ByRow },
             }),
         };
-        // Prune what nobody reads, unless columns are known by their positions.
+        // Prune unread columns, unless the format identifies columns by position.
         let read = project.iter().chain(watermark.as_ref().map(|watermark| &watermark.expr));
         let mut keep: BTreeSet<usize> = read.flat_map(Expr::columns).collect();
         keep.extend(connector.own_column().and_then(|name| physical.index_of(name)));
@@ -415,7 +416,7 @@ impl Used {
     }
 }
 
-/// The name of the table whose versions this join meets, if it is read as it is.
+/// If `plan` is a temporal join that reads a table directly, returns the name of that versioned table.
 fn versioned_table(plan: &LogicalPlan) -> Option<String> {
     let LogicalPlan::Extension(extension) = plan else { return None };
     let mut plan = extension.node.as_any().downcast_ref::<TemporalNode>()?.right.as_ref();
@@ -428,7 +429,7 @@ fn versioned_table(plan: &LogicalPlan) -> Option<String> {
     None
 }
 
-/// Whether changes of the rows below are changes of the rows above.
+/// Whether the node passes changes of its input rows through as changes of its output rows.
 pub fn keeps_versions(plan: &LogicalPlan) -> bool {
     use LogicalPlan::{Filter, Projection, SubqueryAlias, TableScan};
     matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_) | TableScan(_))

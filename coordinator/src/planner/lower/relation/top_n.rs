@@ -1,4 +1,4 @@
-//! `ROW_NUMBER() OVER (PARTITION BY … ORDER BY …)` under a condition that bounds it: the first rows of each key.
+//! Lowers Top-N and deduplication: `ROW_NUMBER() OVER (PARTITION BY … ORDER BY …)` with a condition that bounds the row number.
 
 use super::numbering::Numbering;
 use super::over::{self, row_number};
@@ -18,7 +18,7 @@ use ef_proto::plan::{OperatorKind, Order, Over, Time, TopN};
 use ef_proto::schema::{DataType, Field};
 
 impl Lowering<'_> {
-    /// `is_filtered`: a condition may follow that bounds the numbers.
+    /// Lowers ROW_NUMBER(). `is_filtered` is whether a condition follows that may bound the row number.
     pub fn numbered(&mut self, window: &Window, is_filtered: bool) -> Result<Rel, PlannerError> {
         let span = window.window_expr.first().map_or(Span::UNKNOWN, span_of);
         let refuse =
@@ -54,14 +54,14 @@ impl Lowering<'_> {
         Ok(rel)
     }
 
-    /// `ORDER BY … LIMIT n OFFSET m`; without an order the rows that come first.
+    /// Lowers `ORDER BY … LIMIT n OFFSET m`. Without an order, keeps the rows that arrive first.
     pub fn limited(&mut self, limit: &Limit) -> Result<Rel, PlannerError> {
         let skipped = limit.skip.as_deref().map_or(Some(0), expr::literal);
         let (Some(skipped), Some(Some(rows))) = (skipped, limit.fetch.as_deref().map(expr::literal)) else {
             return Err(PlannerError::new("this LIMIT is not supported", Span::UNKNOWN)
                 .hint("accepted: LIMIT and OFFSET with numbers"));
         };
-        // A column that rows are sorted by, and that is not selected, is left out above the sort.
+        // A projection after the sort drops sort columns that are not selected. Apply the limit before it.
         if let LogicalPlan::Projection(projection) = limit.input.as_ref()
             && matches!(projection.input.as_ref(), LogicalPlan::Sort(_))
         {
@@ -92,7 +92,7 @@ impl Lowering<'_> {
         Ok(rel)
     }
 
-    /// Rows that are to be numbered by an order, within each key. The number is the last base column.
+    /// Sets up a pending ROW_NUMBER() over these keys and this order. The row number is the last base column.
     fn first(
         &mut self,
         mut rel: Rel,
@@ -112,7 +112,7 @@ impl Lowering<'_> {
         let mut order = order.iter().map(by).collect::<Result<Vec<_>, PlannerError>>()?;
         let is_any = order.is_empty();
         if is_any {
-            // All are equal: they stay as they come.
+            // Order by a constant, so that rows keep their arrival order.
             let column = place(Expr::literal(Scalar::Int(0), DataType::Int32));
             order.push(Order { column, descending: false, nulls_first: true });
         }
@@ -144,7 +144,7 @@ impl Lowering<'_> {
             latest,
             span,
         };
-        // The rows of a window keep their times, because they leave with it.
+        // In a window Top-N the time attributes are preserved, because rows are emitted when their window closes.
         if numbering.window.is_none() {
             let has_event_time = rel.windowing.as_ref().is_none_or(|windowing| !windowing.processing);
             rel.keep_time(|role, _| role == Role::Rowtime || has_event_time);
@@ -157,7 +157,7 @@ impl Lowering<'_> {
     }
 }
 
-/// The time attribute by which rows are numbered from the last one.
+/// The time attribute by which rows are ordered, if the order is descending.
 fn newest(call: &WindowFunction, window: &Window, rel: &Rel) -> Option<Time> {
     let [sort] = call.params.order_by.as_slice() else { return None };
     let DfExpr::Column(column) = &sort.expr else { return None };
@@ -171,14 +171,14 @@ fn newest(call: &WindowFunction, window: &Window, rel: &Rel) -> Option<Time> {
 }
 
 impl Rel {
-    /// Columns of event time for which `keeps` holds stay a time attribute. All other columns become plain ones.
+    /// Event time columns for which `keeps` holds remain time attributes. All other columns become plain ones.
     fn keep_time(&mut self, keeps: impl Fn(Role, usize) -> bool) {
         for (at, role) in self.roles.iter_mut().enumerate() {
             *role = if role.is_time() && keeps(*role, at) { Role::Rowtime } else { Role::Plain };
         }
     }
 
-    /// The pending numbers as an operator.
+    /// Materializes the pending ROW_NUMBER() as an operator.
     pub fn make_numbering(&mut self, graph: &mut Graph) -> Result<(), PlannerError> {
         let Some(numbering) = self.numbering.take() else {
             return Ok(());
@@ -191,7 +191,7 @@ impl Rel {
             self.keep_time(|_, column| time == Time::Event { column });
             return Ok(());
         }
-        // All rows by the values of one column from the least on, which is as far as Flink goes.
+        // Without a limit, only one ascending sort column is supported, as in Flink.
         if limit.is_none()
             && let [by] = order.as_slice()
             && !by.descending
@@ -221,14 +221,14 @@ impl Rel {
             Some((end, windowing)) => (Some(*end), windowing.zone.clone()),
             None => (None, None),
         };
-        // Rows that come without an order stay once they are among the first, and so does the first one by time.
+        // The output is insert-only if there is no order, or if only the earliest row by time is kept.
         let is_final = time.filter(|_| limit == 1 && window.is_none());
         self.inserts = (any || !retracting && is_final.is_some()) && window.is_none();
         if window.is_none() {
             let inserts = self.inserts;
             self.keep_time(|_, column| match is_final {
                 Some(Time::Event { column: by }) => column == by,
-                // They leave as they come.
+                // Insert-only rows are emitted on arrival, so their time attributes stay valid.
                 _ => inserts,
             });
         }

@@ -1,4 +1,4 @@
-//! UNNEST: an operator that reads the columns to pass on, followed by the array.
+//! Lowers UNNEST to an operator whose input has the forwarded columns, followed by the array.
 
 use super::rel::Rel;
 use super::{Lowering, fields};
@@ -10,7 +10,7 @@ use ef_proto::schema::Schema;
 impl Lowering<'_> {
     pub fn unnest(&mut self, node: &UnnestNode) -> Result<Rel, PlannerError> {
         let mut rel = self.plan(&node.input)?;
-        // A late row is late once, not for each of its items.
+        // Stop carrying columns for late rows, or a late row would be written once per item.
         rel.carry = None;
         rel.make(&mut self.graph)?;
         let column = node.passed();

@@ -1,5 +1,5 @@
-//! Rows in the text: `VALUES`, and a SELECT without FROM. A source numbers them, and each column is computed from the
-//! number.
+//! Lowers literal rows: `VALUES`, and a SELECT without FROM. A source generates row numbers, and each column is
+//! computed from the number.
 
 use super::rel::Rel;
 use super::{Lowering, expr, fields};
@@ -18,7 +18,7 @@ pub const TABLE: &str = "(VALUES)";
 const INT: DataType = DataType::Int64;
 
 impl Lowering<'_> {
-    /// This many rows with their number, from 0, and no visible column.
+    /// A source of `rows` rows, numbered from 0, with no visible column.
     pub fn numbered_rows(&mut self, rows: u64) -> Rel {
         let number = Schema::new(vec![Field::new("number", INT, false)]);
         let source = Source {

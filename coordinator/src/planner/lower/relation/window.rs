@@ -1,4 +1,4 @@
-//! Window TVFs: a pending assignment over the input, which the GROUP BY above may take over.
+//! Lowers window TVFs to a pending window assignment, which a following GROUP BY may absorb.
 
 use super::rel::{Assign, Rel};
 use super::roles::{Role, Windowing};
@@ -16,7 +16,7 @@ impl Lowering<'_> {
         let mut rel = self.final_rows(&tvf.input, name, tvf.span)?;
         let column = tvf.time_index().map_err(datafusion)?;
         let role = rel.role(column);
-        // Windows over windows of the processing clock close by that clock too.
+        // Windows over processing-time windows also close by processing time.
         let processing = matches!(tvf.time, TimeAttribute::Processing(_))
             || role == Role::WindowTime && rel.windowing.as_ref().is_some_and(|windowing| windowing.processing);
         if !processing && !role.is_time() {

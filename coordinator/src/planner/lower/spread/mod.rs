@@ -15,8 +15,8 @@ use ef_proto::place::Constraint;
 use ef_proto::plan::{Edge, Exchange, Operator, OperatorKind, Output, Phase, Rows, WindowAggregate};
 use std::collections::BTreeMap;
 
-/// Operators in topological order, and the edges between them. `ids`, `constraints`: of each node. `overrides`: the
-/// parallelism of single operators; one that cannot be kept is an error.
+/// Returns the operators in topological order, and the edges between them. `ids` and `constraints` have one entry per
+/// node. `overrides` sets the parallelism of individual operators; an impossible override is an error.
 pub fn spread(
     graph: &Graph,
     ids: &[OperatorId],
@@ -43,12 +43,12 @@ struct Spread<'a> {
     edges: Vec<Edge>,
     /// The number of subtasks of each node so far.
     subtasks: Vec<u32>,
-    /// The nodes that one subtask runs, because all subtasks of a join have their rows.
+    /// For each node, whether it only feeds the broadcast side of a join, and so runs as a single subtask.
     shared: Vec<bool>,
 }
 
-/// Which nodes only make the table that all subtasks of a join have. One subtask of each will do, and keeps its rows in order:
-/// the last one of a key wins.
+/// Finds the nodes that only feed the broadcast side of a join. They run as one subtask each, which keeps the rows in
+/// order, so that the last row of a key wins.
 fn shared(graph: &Graph) -> Vec<bool> {
     let mut found = vec![None; graph.nodes.len()];
     for (index, node) in graph.nodes.iter().enumerate().rev() {
@@ -99,7 +99,7 @@ impl Spread<'_> {
         Ok(())
     }
 
-    /// The rows of a sink's only input are dealt by its keys already, and stay where they are.
+    /// Whether the sink's only input is already partitioned by the sink's keys, so that no exchange is needed.
     fn stays(&self, sink: &Node, keys: &[usize], parallelism: u32) -> bool {
         let [port] = sink.inputs[0].as_slice() else { return false };
         let unmoved = |node: &NodeId| self.subtasks[node.0] == parallelism;
@@ -138,7 +138,7 @@ impl Spread<'_> {
         Err(PlannerError::new(message, Span::UNKNOWN).hint(format!("accepted: {accepted}")))
     }
 
-    /// Each override is of an operator that can have one.
+    /// Checks that each override refers to an operator whose parallelism can be set.
     fn check_known(&self) -> Result<(), PlannerError> {
         let Some(id) = self.overrides.keys().find(|id| !self.ids.contains(id)) else { return Ok(()) };
         let nodes = || self.graph.nodes.iter().zip(self.ids);
@@ -165,7 +165,7 @@ impl Spread<'_> {
         self.edges.push(Edge { from: self.ids[port.node.0], output: port.output, to, input, exchange, changelog });
     }
 
-    /// Local, where the rows are; Global, by key.
+    /// Splits a window aggregate into a local phase in the input's subtasks and a global phase partitioned by key.
     fn two_phases(&mut self, index: usize, aggregate: &WindowAggregate, fed: u32, parallelism: u32) {
         let (id, node): (OperatorId, &Node) = (self.ids[index], &self.graph.nodes[index]);
         let (kind, schema, global) = phases::split(aggregate, &node.schema, Phase::Local);
@@ -194,7 +194,7 @@ fn local_phase(of: OperatorId) -> OperatorId {
     id::derived(of, "local phase")
 }
 
-/// Why an operator has one subtask, whatever the job has.
+/// The reason why an operator must have exactly one subtask, if it must.
 fn lone(kind: &OperatorKind) -> Option<&'static str> {
     match kind {
         OperatorKind::Sink(sink) if sink.connector == SinkConnector::Stdout => {
@@ -206,7 +206,7 @@ fn lone(kind: &OperatorKind) -> Option<&'static str> {
         OperatorKind::Source(source) if matches!(source.connector, SourceConnector::Bridge(_)) => {
             Some("one subtask listens for all sites")
         }
-        OperatorKind::Source(source) if source.table == TABLE => Some("the text has its rows"),
+        OperatorKind::Source(source) if source.table == TABLE => Some("its rows are literals in the SQL"),
         kind if kind.about().facts().inputs.iter().any(|input| input.rows == Rows::ByKey(vec![])) => {
             Some("without keys all rows meet in one subtask")
         }
@@ -214,7 +214,7 @@ fn lone(kind: &OperatorKind) -> Option<&'static str> {
     }
 }
 
-/// Has as many subtasks as what feeds it.
+/// Whether the operator inherits the parallelism of its input.
 fn follows(kind: &OperatorKind) -> bool {
     let inputs = kind.about().facts().inputs;
     !inputs.is_empty() && !inputs.iter().any(|input| matches!(input.rows, Rows::ByKey(_)))

@@ -1,4 +1,4 @@
-//! A job that is divided among tiers: what runs where, that the parts fit together, and what is refused.
+//! Tests jobs divided among tiers: what runs where, that the parts fit together, and what is rejected.
 
 use super::*;
 use crate::planner::contract::options::Cut;
@@ -11,7 +11,7 @@ use ef_proto::place::Tier;
 use ef_proto::plan::{Operator, Plan, Sink};
 
 pub const TIERS: [Tier; 3] = [Tier::Gateway, Tier::Regional, Tier::Cloud];
-/// Tier, name and plant of each place; the last is the top.
+/// Tier, site name and plant label of each test location; the last is the top tier.
 pub const PLACES: [(Tier, &str, &str); 5] = [
     (Tier::Gateway, "a/line", "a"),
     (Tier::Gateway, "b/line", "b"),
@@ -37,7 +37,7 @@ pub fn part_of(sql: &str, tiers: &[Tier], (here, site, plant): (Tier, &str, &str
     plan_part(sql, &vars, options, &AnyModel)
 }
 
-/// At a gateway of plant a, and at the top.
+/// Plans the parts for a gateway of plant a and for the top tier.
 #[track_caller]
 pub fn halves(sql: &str) -> [Plan; 2] {
     [PLACES[0], PLACES[4]].map(|place| match part_of(sql, &TIERS, place) {
@@ -51,7 +51,7 @@ fn names(plan: &Plan) -> Vec<&str> {
     plan.operators.iter().map(|op| op.name.as_str()).filter(|name| *name != "Calc").collect()
 }
 
-/// The stream and the columns of a bridge between parts; true: its lower end.
+/// For a bridge operator: whether it is the sending end, its stream, and its columns.
 fn bridge(op: &Operator) -> Option<(bool, &str, String)> {
     let columns = |schema: &Schema| {
         format!("{:?}", schema.fields.iter().map(|field| (&field.name, &field.ty)).collect::<Vec<_>>())
@@ -69,7 +69,8 @@ fn bridge(op: &Operator) -> Option<(bool, &str, String)> {
     }
 }
 
-/// Plans a text at all places and checks that the parts make the whole job. Some: whether it is divided; None: it is refused.
+/// Plans the SQL at all locations and checks that the parts add up to the whole job. Returns whether it is divided, or
+/// None if it is rejected.
 #[track_caller]
 fn fits_together(sql: &str) -> Option<bool> {
     let parts: Vec<Result<Planned, PlannerError>> = PLACES.iter().map(|place| part_of(sql, &TIERS, *place)).collect();
@@ -207,7 +208,7 @@ fn recorded_jobs_can_be_divided() {
 }
 
 #[test]
-fn plans_of_the_parts_are_as_the_golden_file_says() {
+fn plans_of_parts_match_golden_file() {
     let sql = table("g", &format!("{GATEWAY}, 'error.table' = 'bad'")) + &table("h", KEYED);
     let bad = "CREATE TABLE bad (line BIGINT, raw STRING) WITH ('connector' = 'print');";
     let sql = format!("{sql}{bad}{}INSERT INTO o {}; INSERT INTO o {};", written("o", ""), sums("g"), sums("h"));
@@ -240,7 +241,7 @@ fn the_filter_runs_at_the_site_and_only_needed_columns_cross() {
 }
 
 #[test]
-fn bridge_waits_for_sites_as_long_as_the_tables_below_it_say() {
+fn bridge_max_hold_comes_from_upstream_tables() {
     let held = |options: [&str; 2]| {
         let [g, h] = options.map(|option| format!("{GATEWAY}{option}"));
         let sql = "SELECT k FROM g UNION ALL SELECT k FROM h;";
@@ -322,7 +323,7 @@ fn late_and_undecodable_rows_cross_by_bridges_of_their_own() {
 }
 
 #[test]
-fn tables_say_how_their_rows_travel_up() {
+fn table_options_configure_the_uplink() {
     let read = "'offline.max-size' = '10 gb', 'offline.on-full' = 'drop-oldest', 'link.rate-limit' = '1 mb'";
     let sql = table("g", &format!("{GATEWAY}, {read}"))
         + &table("h", GATEWAY)
@@ -344,7 +345,7 @@ fn tables_say_how_their_rows_travel_up() {
     let alone = "INSERT INTO o SELECT k, v FROM g; INSERT INTO alarms SELECT k, v FROM h WHERE v > 9;";
     let expected = [("g to cloud", said), ("h to cloud", Uplink { urgent: true, ..usual })];
     assert_eq!(uplinks(alone), expected.map(|(table, uplink)| (table.to_string(), uplink)).into());
-    // One output for both tables above.
+    // One output feeds both tables in the parent tier.
     let both = uplinks("INSERT INTO o SELECT k, v FROM g; INSERT INTO alarms SELECT k, v FROM g;");
     assert_eq!(both.into_values().collect::<Vec<_>>(), [Uplink { urgent: true, ..said }]);
     let misspelt = format!("{}SELECT k FROM g;", sql.replace("offline.on-full", "offline.on-ful"));
@@ -362,7 +363,7 @@ fn a_table_without_sites_is_where_the_rows_are() {
 }
 
 #[test]
-fn the_part_of_a_site_never_gives_up() {
+fn site_part_tolerates_unlimited_checkpoint_failures() {
     let sql = "SET 'restart-strategy.type' = 'fixed-delay'; SET 'restart-strategy.fixed-delay.attempts' = '2';
                SET 'execution.checkpointing.dir' = 's3://b/c'; SET 'execution.checkpointing.interval' = '1 min';\n";
     let query = table("g", GATEWAY) + "SELECT k FROM g;";
@@ -383,7 +384,7 @@ fn the_part_of_a_site_never_gives_up() {
 }
 
 #[test]
-fn a_site_has_one_subtask_unless_the_text_says_more() {
+fn site_has_one_subtask_unless_sql_sets_more() {
     let query = table("g", GATEWAY) + &written("o", GATEWAY) + "INSERT INTO o SELECT k, v FROM g; SELECT k FROM g;";
     let widths = |set: &str, overrides: BTreeMap<_, _>| {
         [PLACES[0], PLACES[4]].map(|(here, site, _)| {
@@ -417,15 +418,15 @@ fn a_site_has_one_subtask_unless_the_text_says_more() {
         below.iter().all(|(_, name, subtasks)| *subtasks == if name.contains(" to ") { 1 } else { 3 }),
         "{below:?}"
     );
-    // The parallelism of an operator is for the place that runs it.
+    // A parallelism override applies only in the part that runs the operator.
     let source = below[0].0;
     let [below, _] = widths("", BTreeMap::from([(source, 2)]));
     assert_eq!((below[0].1.as_str(), below[0].2), ("Source(g)", 2));
 }
 
-/// (tables and statement, what the message says, what would be accepted, line).
+/// Each case is (tables and statement, expected message, expected hint, line).
 #[test]
-fn what_cannot_be_divided_is_refused_with_its_place() {
+fn indivisible_jobs_are_refused_with_position() {
     let over = |query: &str, g: &str, o: &str| format!("{}{}INSERT INTO o {query};", table("g", g), written("o", o));
     let processing = sums("g").replace("DESCRIPTOR(ts)", "DESCRIPTOR(p)");
     let changelog = table("g", GATEWAY).replace("'json'", "'debezium-json'").replace(", WATERMARK FOR ts AS ts", "");
@@ -477,6 +478,6 @@ fn what_cannot_be_divided_is_refused_with_its_place() {
             assert!(error.line == line && error.column > 0, "{error}");
         }
     }
-    // Over the site's key the processing clock is that of the site.
+    // When grouping by the site key, processing time is the site's own, so this is accepted.
     halves(&over(&processing, KEYED, ""));
 }

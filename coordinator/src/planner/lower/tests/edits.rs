@@ -1,5 +1,5 @@
-//! The text of a divided job is replaced while a site still holds rows: they find their reader again, or the text is refused,
-//! because state of the old one has no operator in it. Never does one query read the rows of another.
+//! Tests replacing a divided job's SQL while a site still holds rows. Either the rows find their reader again, or the
+//! new revision is rejected because some old state has no operator in it. A query never reads the rows of another.
 
 use super::cut::{GATEWAY, KEYED, PLACES, TIERS, halves, part_of, sums, table, written};
 use super::*;
@@ -8,12 +8,12 @@ use ef_proto::connector::{SinkConnector, SourceConnector, crossing, sent_as};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{Operator, Plan};
 
-/// Rows that come from below.
+/// The receiving end of a bridge from a child site.
 #[derive(Debug)]
 struct Arrival {
-    /// Whose rows they are, and the tables that they end in.
+    /// The origin of the rows, and the tables that they reach.
     ends: (String, BTreeSet<String>),
-    /// The operator below that makes them.
+    /// The operator at the site that produces the rows.
     producer: OperatorId,
     columns: Vec<String>,
 }
@@ -42,7 +42,7 @@ fn tables(plan: &Plan, from: &Operator) -> BTreeSet<String> {
     sinks.map(|op| op.name.clone()).collect()
 }
 
-/// Whether each row that waits under the old text has its reader in the new one.
+/// Whether every row buffered under the old revision has a reader in the new one.
 #[track_caller]
 fn keeps_rows(old: &str, new: &str) -> bool {
     let (was, is) = (arrivals(old), arrivals(new));
@@ -140,15 +140,15 @@ fn columns_are_named_by_what_they_mean() {
     let joined = "SELECT $, d.v FROM g JOIN d FOR SYSTEM_TIME AS OF g.p AS d ON g.k = d.k WHERE g.v > 1";
     let [one, other] = ["g.k", "UPPER(g.spare) || d.k"].map(|column| columns(&joined.replace('$', column)));
     assert!(one[0] == "k" && one[1] == other[1] && !other.contains(&"v".into()), "{one:?} {other:?}");
-    // What a window makes at a site has its place in the window's results.
+    // A column that a window computes at a site is named by its position in the window's output.
     assert_eq!(columns(&sums("s")), ["c0", "c1"]);
-    // A column that comes from two tables is named by what it is in each.
+    // A column that comes from two tables is named after its meaning in both.
     let both = "SELECT UPPER(x), v FROM (SELECT k AS x, v FROM g UNION ALL SELECT $, v FROM h)";
     let [same, other] = ["k", "spare"].map(|column| columns(&both.replace('$', column)));
     assert!(same[0] != other[0] && same[1] == "v" && other[1] == "v", "{same:?} {other:?}");
 }
 
-/// For each column of the new text the one of the old text that rows at a site have for it.
+/// Maps each column of the new revision to the old revision's column that buffered rows provide for it.
 fn stands_for(old: &str, new: &str) -> Vec<(String, Option<String>)> {
     let bridges = |query: &str| {
         let sql = format!("{}{query};", tables_at_sites());
@@ -168,7 +168,7 @@ fn stands_for(old: &str, new: &str) -> Vec<(String, Option<String>)> {
 }
 
 #[test]
-fn a_bridge_goes_on_when_one_more_table_gets_its_rows() {
+fn bridge_continues_when_another_table_gets_its_rows() {
     let bridges = |query: &str| {
         let sql = format!("{}{query}", tables_at_sites());
         part_of(&sql, &TIERS, PLACES[4]).unwrap_or_else(|error| panic!("{error}\n{sql}")).bridges
@@ -181,7 +181,7 @@ fn a_bridge_goes_on_when_one_more_table_gets_its_rows() {
         (both.clone(), one.clone(), 1),
         (one.clone(), both.replace("v > 1", "v > 2"), 1),
         (one.clone(), one.replace("v > 1", "v > 2"), 0),
-        // Each has rows of its own now, or had them.
+        // Each table has its own bridge in the new revision, or had one in the old.
         (both.clone(), format!("{one}{}", insert("p", "v > 2")), 0),
         (format!("{one}{}", insert("p", "v > 2")), both.clone(), 0),
         (one.clone(), format!("{both}{}", insert("o", "v < 0")), 0),
@@ -196,7 +196,7 @@ fn a_bridge_goes_on_when_one_more_table_gets_its_rows() {
 }
 
 #[test]
-fn rows_that_wait_bring_what_the_old_text_has_put_into_each_column() {
+fn buffered_rows_keep_column_values_of_old_revision() {
     let same = |columns: &[&str]| -> Vec<(String, Option<String>)> {
         columns.iter().map(|column| (column.to_string(), Some(column.to_string()))).collect()
     };
@@ -211,10 +211,10 @@ fn rows_that_wait_bring_what_the_old_text_has_put_into_each_column() {
             assert_eq!(stands_for(old, new), same(&["o.k", "o.v"]), "{old}\n{new}");
         }
     }
-    // Columns that change places.
+    // Columns that swap positions.
     let swapped = one.replace("k, v * 2", "spare || k, v * 2");
     assert_eq!(stands_for(&swapped, &swapped.replace("spare || k", "k || spare")), same(&["o.k", "o.v"]));
-    // A window in the cloud has keys of rows that came before: what is selected of its results makes no difference.
+    // A window in the cloud holds keys of earlier rows, so it does not matter which of its results are selected.
     let grouped = |key: &str| {
         format!(
             "INSERT INTO o SELECT {key}, total FROM (SELECT k, spare, SUM(v) AS total
@@ -225,7 +225,7 @@ fn rows_that_wait_bring_what_the_old_text_has_put_into_each_column() {
 }
 
 #[test]
-fn fields_of_a_row_keep_their_names_whoever_else_reads_it() {
+fn row_fields_keep_their_names_with_other_readers() {
     let tables = "CREATE TABLE g (r ROW<a INT, b INT, c INT>) WITH ('connector' = 'filesystem', 'path' = 'g', 'format' = 'json', \
                   'tier' = 'gateway'); CREATE TABLE o (x INT) WITH ('connector' = 'print'); \
                   CREATE TABLE p (x INT) WITH ('connector' = 'print');";
@@ -236,7 +236,7 @@ fn fields_of_a_row_keep_their_names_whoever_else_reads_it() {
 }
 
 #[test]
-fn rows_of_an_older_text_may_lack_any_column_that_no_table_needs() {
+fn rows_of_old_revision_may_lack_nullable_columns() {
     let not_null = |sql: String| sql.replace("k STRING", "k STRING NOT NULL").replace("v DOUBLE", "v DOUBLE NOT NULL");
     let tables = not_null(table("g", GATEWAY) + &written("o", ""));
     let [_, above] = halves(&format!("{tables}INSERT INTO o {};", sums("g")));

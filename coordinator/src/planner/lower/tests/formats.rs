@@ -1,4 +1,4 @@
-//! Formats of messages in plans: sources that are changelogs, columns that must stay, descriptors that travel.
+//! Tests formats in plans: changelog sources, columns that cannot be pruned, and descriptors embedded in the plan.
 
 use crate::planner::contract::inspector::ModelInspector;
 use crate::planner::contract::options::PlanOptions;
@@ -40,13 +40,13 @@ fn a_source_of_changes_carries_their_kinds_through_projections_to_a_retracting_a
         let OperatorKind::GroupAggregate(group) = kinds(&plan, "GroupAggregate")[0] else { unreachable!() };
         assert!(group.retracting);
         assert!(plan.edges.iter().all(|edge| edge.changelog), "{:?}", plan.edges);
-        // Changes of a row stay in their order: by its key, or all to one.
+        // Changes of a row keep their order: they are partitioned by key, or all sent to one subtask.
         assert!(plan.edges.iter().all(|edge| edge.exchange != Exchange::Rebalance), "{:?}", plan.edges);
     }
 }
 
 #[test]
-fn what_a_row_does_becomes_a_column_and_back() {
+fn row_kind_becomes_a_column_and_back() {
     let to = format!(
         "{CDC} CREATE TABLE o (op STRING, id BIGINT) WITH ('connector' = 'filesystem', 'path' = 'o', 'format' = 'json');
          INSERT INTO o SELECT op, id FROM TO_CHANGELOG(input => TABLE cdc, op_mapping => MAP['INSERT, UPDATE_AFTER', 'there', 'DELETE', 'gone']);"
@@ -116,7 +116,7 @@ fn operators_that_take_only_inserted_rows_refuse_a_source_of_changes() {
 }
 
 #[test]
-fn columns_that_are_known_by_their_places_stay() {
+fn positional_columns_are_not_pruned() {
     let table = |format: &str| {
         format!(
             "CREATE TABLE s (a BIGINT, b STRING, c DOUBLE) WITH ('connector' = 'filesystem', 'path' = 's', 'format' = '{format}'); SELECT c FROM s;"
@@ -136,7 +136,7 @@ fn columns_that_are_known_by_their_places_stay() {
     assert!(error.contains("'raw' in files is a line a value"), "{error}");
 }
 
-/// Knows one file.
+/// An inspector that knows one descriptor file.
 struct Files;
 
 impl ModelInspector for Files {
@@ -164,7 +164,7 @@ fn a_descriptor_file_is_read_when_its_table_is_declared_and_its_errors_point_the
     let error = plan("other.desc");
     assert!(error.contains("option 'protobuf.descriptor-file': file 'other.desc': no message 'shop.Order'"), "{error}");
     assert!(error.contains("line 4"), "{error}");
-    // It has been read: what is in it is no descriptor.
+    // The file is read, but its contents are not a valid descriptor.
     let error = plan("orders.desc");
     assert!(error.contains("option 'protobuf.message-class-name'") && !error.contains("is missing"), "{error}");
 }

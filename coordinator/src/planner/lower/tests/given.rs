@@ -1,11 +1,11 @@
-//! Options that name labels of a site: the plan is the same as with any value, but for what workers fill in.
+//! Tests options that refer to site labels: the plan is the same for any value, except for the parts that workers fill in.
 
 use super::cut::{PLACES, TIERS, halves, part_of};
 use super::*;
 use crate::planner::tests::refused;
 use ef_proto::plan::Plan;
 
-/// All sites read their own broker and write to it, and ask their own server for names.
+/// A job in which each site reads from and writes to its own broker, and looks up names in its own server.
 fn fleet(broker: &str, area: &str) -> String {
     format!(
         "CREATE TABLE readings (k STRING, v DOUBLE, ts TIMESTAMP(3), p AS PROCTIME(), WATERMARK FOR ts AS ts)

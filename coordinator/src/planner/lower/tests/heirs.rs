@@ -1,4 +1,4 @@
-//! Which operators of a changed text go on with the state of the text before, and what of it.
+//! Tests which operators of a new revision inherit state from the previous one, and which parts of it.
 
 use super::*;
 use crate::planner::{Planned, heirs, plan_part};
@@ -23,7 +23,7 @@ fn planned_text(sql: &str) -> Planned {
     plan_part(&sql, &BTreeMap::new(), options, &NoModels).unwrap_or_else(|error| panic!("{error}\n{sql}"))
 }
 
-/// The operators that go on, begin anew or are gone: `kept | fresh | gone`, with `*` behind another WHERE.
+/// Lists what is inherited, reset or dropped, as `kept | fresh | gone`, with `*` if the WHERE has changed.
 fn change(old: &str, new: &str) -> Vec<String> {
     let (old, mut new) = (planned_text(old), planned_text(new));
     let mut heirs = heirs(&old, &new);
@@ -42,7 +42,7 @@ fn change(old: &str, new: &str) -> Vec<String> {
     heirs.iter().map(shown).collect()
 }
 
-/// Totals by window, of `from` under `filter`.
+/// A query for totals per window over `from`, filtered by `filter`.
 fn totals(select: &str, from: &str, filter: &str) -> String {
     let select = format!("{select}, NULL, NULL, NULL");
     let columns: Vec<&str> = select.split(", ").take(3).collect();
@@ -57,7 +57,7 @@ fn totals(select: &str, from: &str, filter: &str) -> String {
 const BOTH: &str = "SELECT * FROM oslo UNION ALL SELECT * FROM bergen";
 
 #[test]
-fn ordinary_changes_of_a_window_keep_what_both_texts_count() {
+fn ordinary_window_changes_keep_common_aggregates() {
     let old = totals("COUNT(*), SUM(parts)", BOTH, "line > 1");
     let more = format!("SELECT * FROM molde UNION ALL {BOTH} ");
     for (new, expected) in [
@@ -96,7 +96,7 @@ fn state_of_another_meaning_is_left_alone() {
     ] {
         assert_eq!(change(&old, &new), Vec::<String>::new(), "{new}");
     }
-    // Which of two is meant?
+    // The match is ambiguous between two operators.
     let two = |a: u32, b: u32| {
         let one = |line| totals("COUNT(*)", BOTH, &format!("line = {line}"));
         let (first, second) = (one(a), one(b));
@@ -107,7 +107,7 @@ fn state_of_another_meaning_is_left_alone() {
 }
 
 #[test]
-fn other_operators_go_on_where_they_keep_the_same_rows() {
+fn other_operators_inherit_state_if_they_store_the_same_rows() {
     let from = |tables: &[&str], filter: &str| {
         let one = |table: &&str| format!("SELECT press, line, temperature, ts FROM {table} WHERE {filter}");
         tables.iter().map(one).collect::<Vec<_>>().join(" UNION ALL ")
@@ -144,7 +144,7 @@ fn other_operators_go_on_where_they_keep_the_same_rows() {
     let bergen = || joined(from(&["bergen"], "line > 1"));
     assert_eq!(change(&bergen(), &joined(from(&["bergen", "molde"], "line > 1"))), [" |  | "]);
     assert_eq!(change(&bergen(), &joined(from(&["molde"], "line > 1"))), none, "rows of another table would stay");
-    // Updates of what begins anew would count twice.
+    // Updates from an operator whose state is reset would be counted twice.
     let counts = |by: &str, from: String| {
         format!(
             "INSERT INTO latest SELECT 'all', 1, SUM(t) FROM (SELECT {by}, COUNT(*) AS n, SUM(temperature) AS t FROM ({from}) GROUP BY {by}) GROUP BY n;"
@@ -158,7 +158,7 @@ fn other_operators_go_on_where_they_keep_the_same_rows() {
 }
 
 #[test]
-fn groups_of_a_join_go_on_with_one_more_table_on_one_of_its_sides() {
+fn groups_after_join_survive_extra_table_on_one_side() {
     let joined = |left: &str, right: &str| {
         format!(
             "INSERT INTO totals SELECT press, SUM(parts), NULL, NULL FROM (SELECT l.press, r.parts FROM ({left}) l
@@ -175,7 +175,7 @@ fn groups_of_a_join_go_on_with_one_more_table_on_one_of_its_sides() {
 }
 
 #[test]
-fn windows_go_on_below_a_join_that_begins_anew_because_of_its_other_side() {
+fn windows_keep_state_when_downstream_join_is_reset() {
     let joined = |more: &str| {
         format!(
             "CREATE VIEW windows AS SELECT press, COUNT(*) AS n, {more} AS x
@@ -188,11 +188,11 @@ fn windows_go_on_below_a_join_that_begins_anew_because_of_its_other_side() {
 }
 
 #[test]
-fn what_counts_updates_goes_on_with_what_makes_them_or_not_at_all() {
+fn consumer_of_updates_keeps_state_only_with_its_producer() {
     let tables = "
         CREATE TABLE cdc (press STRING, line INT) WITH ('connector' = 'filesystem', 'path' = 'cdc', 'format' = 'debezium-json');
         CREATE TABLE found (press STRING, n INT) WITH ('connector' = 'blackhole');";
-    // What begins anew for the sake of others, and whose updates would be taken back.
+    // An operator that is reset because of others, and whose updates would be retracted.
     let change = |old: &str, new: &str| {
         let plan = |select: &str| planned_text(&format!("{tables} INSERT INTO found {select};")).plan;
         let (old, new) = (plan(old), plan(new));
@@ -211,14 +211,14 @@ fn what_counts_updates_goes_on_with_what_makes_them_or_not_at_all() {
         (counts, format!("SELECT press, n FROM ({counts}) WHERE n > 3"), "", ""),
         // Rows that are only inserted are counted from now on.
         (distinct, format!("SELECT MAX(press), line FROM ({distinct}) GROUP BY line"), "", ""),
-        // A table goes on where it is.
+        // A source keeps its position.
         ("SELECT press, line FROM cdc", "SELECT MAX(press), line FROM cdc GROUP BY line".into(), "", "Source(cdc)"),
     ] {
         assert_eq!(change(old, &new), (severed.into(), unseen.into()), "{new}");
     }
 }
 
-/// What a text says, to be compared with another.
+/// The parameters of a generated query, for comparing two revisions.
 #[derive(Clone, Debug, PartialEq)]
 struct Said {
     calls: Vec<&'static str>,
@@ -257,7 +257,7 @@ impl Said {
 }
 
 #[test]
-fn random_changes_keep_what_both_texts_say() {
+fn random_changes_keep_what_both_revisions_share() {
     let mut goes_on = 0;
     for seed in 0..60 {
         let mut rng = SmallRng::seed_from_u64(seed);

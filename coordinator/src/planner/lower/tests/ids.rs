@@ -1,4 +1,5 @@
-//! State is found by the ids of operators. Those of the first release are written down in `testdata/ids.txt`, with the queries.
+//! Tests that operator ids, which identify state, stay stable. `testdata/ids.txt` records the first release's ids with
+//! their queries.
 
 use super::is_golden;
 use crate::planner::contract::edition::Edition;
@@ -13,11 +14,11 @@ struct Sample<'a> {
     query: &'a str,
     /// The id and the name of each operator that may have state.
     operators: Vec<&'a str>,
-    /// `corrected`: a later edition gives the query other operators. `newer`: the first one had others.
+    /// `corrected` if a later edition gives the query other operators; `newer` if the first edition had others.
     mark: &'a str,
 }
 
-/// `text`: parts with an empty line between them, of which the first declares the tables.
+/// Parses `text`: sections separated by empty lines, of which the first declares the tables.
 fn samples(text: &str) -> Vec<Sample<'_>> {
     let (tables, samples) = text.split_once("\n\n").expect("tables, then queries");
     let read = |sample| {
@@ -50,7 +51,7 @@ impl Sample<'_> {
     }
 }
 
-/// The file says what state there is: a query that fails here wants a new edition, not another id.
+/// The file records ids of existing state. If this test fails, add a new edition; do not change the recorded id.
 #[test]
 fn ids_of_the_first_edition_never_change() {
     let text = text();
@@ -69,7 +70,7 @@ fn newest_edition_keeps_the_ids_of_all_that_it_does_not_correct() {
 }
 
 #[test]
-fn plans_of_all_kinds_of_operators_are_as_the_golden_file_says() {
+fn plans_of_all_operator_kinds_match_golden_file() {
     let ids = text();
     let kept = samples(&ids).into_iter().filter(|sample| sample.mark != "corrected");
     let plan =

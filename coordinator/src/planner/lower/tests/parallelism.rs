@@ -1,4 +1,4 @@
-//! Planned again with other parallelism: what keeps its id, and the parallelism of single operators.
+//! Tests replanning with a different parallelism: stable ids, and overrides for individual operators.
 
 use super::*;
 use crate::planner::text::error::PlannerError;
@@ -9,7 +9,7 @@ const GROUPED: &str = "SELECT device_id, COUNT(*) AS n FROM nab GROUP BY device_
 const TUMBLED: &str = "SELECT device_id, COUNT(*) AS n FROM TABLE(TUMBLE(TABLE nab, DESCRIPTOR(ts), INTERVAL '1' HOUR)) \
                        GROUP BY device_id, window_start, window_end;";
 
-/// With the results in a table, which any number of subtasks may write.
+/// Writes the query's results to a table that allows any parallelism.
 fn written(query: &str) -> String {
     format!("{SENSOR} CREATE TABLE o (d STRING, n BIGINT) WITH ('connector' = 'blackhole'); INSERT INTO o {query}")
 }
@@ -30,7 +30,7 @@ fn operator<'a>(plan: &'a Plan, name: &str) -> &'a Operator {
     found.unwrap_or_else(|| panic!("no {name}:\n{}", text(plan)))
 }
 
-/// (name up to the bracket, parallelism) of each operator but Calcs, sources first.
+/// The name (up to the bracket) and parallelism of each operator except Calcs, sources first.
 fn widths(plan: &Plan) -> Vec<(&str, u32)> {
     let kind = |name: &str| name.find('(').unwrap_or(name.len());
     let operators = plan.operators.iter().filter(|op| op.kind.name() != "Calc");
@@ -80,7 +80,7 @@ fn an_override_is_of_one_operator_and_what_follows_it() {
         plan.operators.iter().map(|op| op.id).collect::<Vec<_>>(),
         plain.operators.iter().map(|op| op.id).collect::<Vec<_>>()
     );
-    // The job's own parallelism may change under it.
+    // The override still holds when the job's own parallelism changes.
     assert_eq!(widths(&overridden(&sql, 4, &[(group, 7)]).unwrap())[0], ("Source", 4));
 }
 
@@ -99,7 +99,7 @@ fn the_local_phase_has_as_many_subtasks_as_its_input() {
 }
 
 #[test]
-fn rows_that_are_only_inserted_may_be_dealt_to_a_sink_of_its_own_parallelism() {
+fn insert_only_rows_may_be_rebalanced_to_sink_with_own_parallelism() {
     let sql = written("SELECT device_id, CAST(`value` AS BIGINT) FROM nab;");
     let sink = operator(&overridden(&sql, 2, &[]).unwrap(), "Sink").id;
     let plan = overridden(&sql, 2, &[(sink, 3)]).unwrap();

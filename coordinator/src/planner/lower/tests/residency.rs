@@ -11,7 +11,7 @@ use ef_proto::place::Tier;
 const MODEL: &str =
     "CREATE MODEL m INPUT (x DOUBLE) OUTPUT (score FLOAT) WITH ('provider' = 'onnx', 'path' = 'm.onnx');\n";
 
-/// A table of cars at the sites, and tables with one column of each kind above, at the site, and to ask.
+/// SQL with a table of cars at the sites, and sink and lookup tables in the parent tier and at the site.
 fn text(query: &str, options: &str) -> String {
     let written = |name: &str, options: &str| {
         format!("CREATE TABLE {name} (t STRING, d DOUBLE, n BIGINT) WITH ('connector' = 'print'{options});\n")
@@ -29,7 +29,7 @@ fn text(query: &str, options: &str) -> String {
     )
 }
 
-/// By lane, which stays at the site, or by hour, whose rows meet above.
+/// A window query that groups by `lane`, which runs at the site, or by hour, which runs in the parent tier.
 fn windows(select: &str, keys: &str, having: &str) -> String {
     format!(
         "INSERT INTO above (t, d, n) SELECT {select} FROM TABLE(TUMBLE(TABLE cars, DESCRIPTOR(ts), INTERVAL '1' HOUR)) \
@@ -37,7 +37,7 @@ fn windows(select: &str, keys: &str, having: &str) -> String {
     )
 }
 
-/// What all places say alike.
+/// The planning error, which must be the same at all locations.
 #[track_caller]
 fn refusal(sql: &str) -> Option<PlannerError> {
     let refused = PLACES.map(|place| part_of(sql, &TIERS, place).err());
@@ -48,13 +48,13 @@ fn refusal(sql: &str) -> Option<PlannerError> {
 const MIN_ROWS: &str = ", 'residency.min-rows' = '10'";
 
 #[test]
-fn what_would_let_a_value_leave_is_refused_with_its_expression_and_place() {
+fn leaking_queries_are_refused_with_expression_and_position() {
     let plain = |select: &str| format!("INSERT INTO above SELECT {select} FROM cars");
     let joined = "INSERT INTO above (t) SELECT owners.owner FROM cars JOIN owners FOR SYSTEM_TIME AS OF cars.p ON cars.plate = owners.k";
     let scored =
         "INSERT INTO above (d) SELECT CAST(score AS DOUBLE) FROM TABLE(ML_PREDICT(TABLE fast, MODEL m, DESCRIPTOR(s)))";
     let view = "CREATE VIEW fast AS SELECT CAST(speed AS DOUBLE) AS s FROM cars;\n";
-    // (query, options, column, expression, what would be accepted, what the caret stands below).
+    // Each case is (query, options, column, expression, expected hint, text at the caret).
     for (query, options, column, expression, accepted, place) in [
         (plain("UPPER(plate), 1.0, 2"), "", "plate", "UPPER(plate)", "a table at tier gateway", "plate)"),
         (
@@ -186,7 +186,7 @@ fn in_a_job_that_is_not_divided_only_a_table_of_a_higher_tier_counts() {
 }
 
 #[test]
-fn residency_of_what_is_not_there_is_refused() {
+fn residency_of_missing_column_is_refused() {
     for (columns, message) in [
         ("'plate, sped'", "column `sped` does not exist"),
         ("'ts'", "column `ts` makes the WATERMARK"),

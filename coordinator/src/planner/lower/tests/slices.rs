@@ -1,4 +1,4 @@
-//! Window aggregates over rows of sites: which of them get partial results, and that all places agree on these.
+//! Tests window aggregates over rows from sites: which get partial results, and that all parts of the job agree on them.
 
 use super::cut::{GATEWAY, KEYED, table, written};
 use super::*;
@@ -92,14 +92,14 @@ fn sites_send_partial_results_where_these_can_be_merged() {
             (merges.into(), merges.into()),
             "{sql}"
         );
-        // Each operator of the whole job is in one place, under its id.
+        // Each operator of the whole job is in exactly one part, under the same id.
         let ids = |plan: &Plan| plan.operators.iter().map(|op| op.id).collect::<BTreeSet<_>>();
         let (below_ids, above_ids) = (ids(&below), ids(&above));
         for op in &whole.operators {
             assert!(below_ids.contains(&op.id) != above_ids.contains(&op.id), "{}: {sql}", op.name);
         }
         assert_eq!(streams(&below), streams(&above), "{sql}");
-        // An older version makes rows of it, and these have another name.
+        // An older version sends rows instead of slices, over a stream with another name.
         let [rows, _] = halves(&sql, false);
         assert_eq!(streams(&rows) == streams(&below), !merges, "{sql}");
         assert!(!merges || streams(&rows).keys().all(|stream| !streams(&below).contains_key(stream)), "{sql}");

@@ -1,10 +1,10 @@
-//! Where operators run: what tables say, what follows from it, what a person sees of it.
+//! Tests operator placement: what tables declare, what follows from that, and how it is shown.
 
 use super::*;
 use ef_proto::place::Constraint;
 use ef_proto::plan::{Plan, dot};
 
-/// A source with event time; `place`: options behind a comma.
+/// A source with event time. `place` holds further options, starting with a comma.
 fn source(name: &str, place: &str) -> String {
     format!(
         "CREATE TABLE {name} (k STRING, v DOUBLE, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'datagen'{place});\n"
@@ -21,7 +21,7 @@ const CLOUD: &str = ", 'tier' = 'cloud'";
 const COUNTS: &str = "SELECT k, COUNT(*) AS n FROM TABLE(TUMBLE(TABLE g, DESCRIPTOR(ts), INTERVAL '1' MINUTE)) \
                       GROUP BY k, window_start, window_end;";
 
-/// Each operator's kind and place, in the plan's order.
+/// Each operator's kind and placement, in the plan's order.
 fn places(plan: &Plan) -> Vec<(&str, String)> {
     let kind = |name: &str| name.find('(').unwrap_or(name.len());
     plan.operators.iter().map(|op| (&op.name[..kind(&op.name)], op.constraint.to_string())).collect()
@@ -60,7 +60,7 @@ fn rows_of_several_places_meet_on_the_highest_tier_at_any_site() {
         let tables = source("g", GATEWAY) + &source("h", other) + &sink("o", "");
         let plan = planned(&format!("{set}{tables}{query}"), 1);
         assert_eq!(place(&plan, "Sink(o)"), expected, "{other} {set}");
-        // What reads one of them only stays there.
+        // An operator that reads only one of the tables stays at that table's sites.
         let calcs: Vec<String> =
             places(&plan).into_iter().filter(|(kind, _)| *kind == "Calc").map(|(_, p)| p).collect();
         assert!(calcs.contains(&place(&plan, "Source(g)")) && calcs.contains(&place(&plan, "Source(h)")), "{calcs:?}");
@@ -83,7 +83,7 @@ fn a_join_of_two_tiers_runs_on_the_higher_one() {
 }
 
 #[test]
-fn a_sink_is_where_its_table_says_even_below_its_input() {
+fn sink_runs_in_its_declared_tier_even_if_lower_than_input() {
     let tables = source("c", CLOUD) + &sink("o", GATEWAY) + &sink("p", "");
     let sql = format!("{tables} INSERT INTO o SELECT k, v FROM c; INSERT INTO p SELECT k, v FROM c;");
     let plan = planned(&sql, 1);
@@ -109,7 +109,7 @@ fn the_tier_of_the_job_is_for_what_no_table_places() {
     assert_eq!(place(&plan, "Sink(p)"), "tier regional, sites plant=b");
     assert_eq!(place(&plan, "Sink(q)"), "tier device");
     assert_eq!(plan.config["tier"], "regional");
-    // Above the sources' tier it is where the results go.
+    // If the job's tier is higher than the sources', the sinks run there.
     let plan = planned(&format!("SET 'tier' = 'cloud'; {}{COUNTS}", source("g", GATEWAY)), 1);
     assert_eq!(place(&plan, "Sink(stdout)"), "tier cloud");
     assert_eq!(place(&plan, "WindowAggregate(TUMBLE(1 min) by k)"), "tier gateway, sites line=*,plant=a");

@@ -1,4 +1,4 @@
-//! Sinks that are kept by their primary key: which rows meet in which subtask, and what cannot be kept so.
+//! Tests upsert sinks: how rows are partitioned among subtasks, and which queries are rejected.
 
 use super::*;
 
@@ -18,7 +18,7 @@ fn exchanges(sql: &str) -> Vec<Exchange> {
 }
 
 #[test]
-fn upserting_sinks_are_as_the_golden_file_says() {
+fn upsert_sinks_match_golden_file() {
     golden(
         "upsert",
         &format!(
@@ -37,17 +37,17 @@ fn rows_of_a_key_meet_in_one_subtask_of_the_sink() {
     let tumbled = "SELECT device_id, window_start, COUNT(*) FROM TABLE(TUMBLE(TABLE nab, DESCRIPTOR(ts), INTERVAL '1' HOUR)) \
                    GROUP BY device_id, window_start, window_end;";
     for (declared, insert, expected) in [
-        // Dealt by the key, or by a part of it, already.
+        // Already partitioned by the key, or by a part of it.
         (totals(), "totals SELECT device_id, COUNT(*) FROM nab GROUP BY device_id;", vec![Exchange::Forward]),
         (hourly, &format!("hourly {tumbled}"), vec![Exchange::Forward]),
-        // By nothing, and by something else.
+        // Grouped by no key, and by a different key.
         (totals(), "totals SELECT device_id, CAST(`value` AS BIGINT) FROM nab;", vec![Exchange::Hash(vec![0])]),
         (
             totals(),
             "totals SELECT UPPER(device_id), COUNT(*) FROM nab GROUP BY device_id;",
             vec![Exchange::Hash(vec![0])],
         ),
-        // One input alone would do.
+        // Either input alone would need no exchange.
         (
             totals(),
             "totals SELECT device_id, COUNT(*) FROM nab GROUP BY device_id; INSERT INTO totals SELECT device_id, 1 FROM nab;",

@@ -10,8 +10,8 @@ use datafusion_sql::sqlparser::tokenizer::Span as TokenSpan;
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 
-/// The call of one of these functions, whose arguments are rewritten already. None: it is another one. `aggregate`:
-/// makes the aggregate of this name over a value, with the FILTER, DISTINCT and OVER of the call.
+/// Rewrites a call of a composed function, whose arguments are already rewritten. Returns None for other functions.
+/// `aggregate` builds the named aggregate over a value, with the call's FILTER, DISTINCT and OVER.
 pub fn rewritten(
     name: &str,
     args: &[Expr],
@@ -49,7 +49,7 @@ pub fn rewritten(
             let weighted = core(Builtin::Weighted, vec![value.clone(), times.clone()]);
             core(Builtin::Percentile, vec![aggregate("collect", weighted)?, share.clone()])
         }
-        // With GROUPING SETS these are replaced before.
+        // Without GROUPING SETS these are always 0; with them they have already been replaced.
         ("GROUPING" | "GROUPING_ID", [_, ..]) | ("GROUP_ID", []) => cast(number(0), &DataType::Int64),
         // There is one database, with the name that Flink gives it.
         ("CURRENT_DATABASE", []) => string("default_database"),
@@ -84,7 +84,7 @@ fn json_array(mode: &Expr, value: &Expr, at: TokenSpan) -> Expr {
     call(Ident::with_span(at, Builtin::JsonArrayAgg.name()), vec![collected(item, value, mode, at)])
 }
 
-/// `ARRAY_AGG(item)`, in the mode ABSENT only of the rows whose value is not NULL.
+/// Builds `ARRAY_AGG(item)`. In the mode ABSENT, rows whose value is NULL are skipped.
 fn collected(item: Expr, value: &Expr, mode: &Expr, at: TokenSpan) -> Expr {
     let mut array = call(Ident::with_span(at, "array_agg"), vec![item]);
     if let Expr::Function(function) = &mut array

@@ -1,5 +1,5 @@
 //! Checks constant arguments that must have a certain form: units of time, regular expressions, date patterns. A worker
-//! would refuse a wrong one only when the job starts; here the error has a place in the text.
+//! would reject an invalid one only when the job starts; here the error has a position in the SQL.
 
 use ef_proto::expr::{Expr, ExprKind, Scalar};
 use ef_proto::function::pattern::{END, translated};
@@ -34,7 +34,7 @@ const OF_INTERVALS: &[&str] = &["YEAR", "QUARTER", "MONTH", "DAY", "HOUR", "MINU
 const LETTERS: &[(&str, usize)] =
     &[("yu", usize::MAX), ("QqdHkKhms", 2), ("ML", 4), ("DX", 3), ("E", 4), ("ea", 1), ("S", 9)];
 
-/// Err: the mistake in the constant, and what would be accepted.
+/// Checks the constant arguments of a call. The error is a message and a hint on what is accepted.
 pub fn check(builtin: Builtin, args: &[Expr]) -> Result<(), (String, String)> {
     let text = |at: usize| match args.get(at).map(|arg| &arg.kind) {
         Some(ExprKind::Literal(Scalar::String(text))) => Some(text.as_str()),
@@ -42,7 +42,7 @@ pub fn check(builtin: Builtin, args: &[Expr]) -> Result<(), (String, String)> {
     };
     let unit = |known: &[&[&str]]| {
         let Some(found) = text(0) else { return Ok(()) };
-        // The unit of a cast to TIMESTAMP(2), which only the planner writes.
+        // The planner itself generates units like `SECOND(2)` for a cast to TIMESTAMP(2).
         let is_cast = found.starts_with("SECOND(");
         if is_cast || known.iter().copied().flatten().any(|unit| unit.eq_ignore_ascii_case(found)) {
             return Ok(());
@@ -76,7 +76,7 @@ pub fn check(builtin: Builtin, args: &[Expr]) -> Result<(), (String, String)> {
 
 pub fn regular(pattern: &str) -> Result<(), (String, String)> {
     let hint = || "accepted: as in '([a-z]+)-[0-9]{2}'".to_string();
-    // This crate accepts all patterns of the worker's, except look-around and references to groups.
+    // The regex crate accepts all patterns that the worker does, except look-around and backreferences.
     let translated = translated(pattern).map_err(|error| (error, hint()))?.replace(END, "$");
     let Err(error) = regex::Regex::new(&translated) else { return Ok(()) };
     // The last line of a syntax error names the mistake; the lines before show its position.
@@ -94,7 +94,7 @@ fn date_pattern(pattern: &str) -> Result<(), (String, String)> {
     let mut chars = pattern.chars().peekable();
     while let Some(c) = chars.next() {
         if c == '\'' {
-            // A doubled quote counts as an empty quoted text, with the same effect.
+            // A doubled quote is treated as an empty quoted string, which has the same effect.
             if !chars.by_ref().any(|c| c == '\'') {
                 return wrong("a quote is not closed".into());
             }

@@ -1,5 +1,5 @@
-//! Fractional digits that [`DataType`] cannot express: TIMESTAMP(0), whose text has no fraction, TIMESTAMP(2), and
-//! TIME(3), which has a fraction.
+//! Fractional-second precisions that [`DataType`] cannot express: TIMESTAMP(0), which is formatted without a fraction,
+//! TIMESTAMP(2), and TIME(3), which has a fraction.
 
 use super::scope::{Lowered, Lowering};
 use crate::planner::contract::edition::{Edition, since};
@@ -12,14 +12,15 @@ use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar};
 use ef_proto::function::Builtin;
 use ef_proto::schema::{DataType, Unit};
 
-/// The text of a timestamp with so many digits: `2026-03-14 06:59:00` of `2026-03-14 06:59:00.000` without any.
+/// Truncates a formatted timestamp to `digits` fractional digits. With 0, `2026-03-14 06:59:00.000` becomes `2026-03-14
+/// 06:59:00`.
 pub fn shown(text: Expr, digits: u8) -> Expr {
     let number = |n: i64| Expr::literal(Scalar::Int(n), DataType::Int32);
     let length = if digits == 0 { 19 } else { 20 + i64::from(digits) };
     Expr::call(Builtin::Substring.name(), vec![text, number(1), number(length)], DataType::String)
 }
 
-/// A time without its fraction of a second.
+/// Truncates a time to whole seconds.
 pub fn whole_second(time: Expr) -> Expr {
     cut(time, "SECOND")
 }
@@ -36,14 +37,14 @@ impl Lowering<'_> {
         if was == is || since(Edition::Second) { is } else { was }
     }
 
-    /// The digits of a TIMESTAMP(0) column.
+    /// `Some(0)` if the expression is marked as a TIMESTAMP(0) column.
     fn declared_digits(&self, expr: &DfExpr) -> Option<u8> {
         let (_, field) = expr.to_field(self.schema).ok()?;
         (field.metadata().contains_key(WHOLE_SECONDS) && field.data_type().is_temporal()).then_some(0)
     }
 
     fn typed_digits(&self, expr: &DfExpr) -> Option<u8> {
-        // The highest number, if all places have one.
+        // The highest precision of the operands, if all of them have one.
         let all = |places: Vec<&DfExpr>| {
             let is_null = |place: &DfExpr| matches!(place, DfExpr::Literal(value, _) if value.is_null());
             let typed = places.into_iter().filter(|place| !is_null(place));

@@ -104,7 +104,7 @@ impl Lowering<'_> {
         let index = self
             .schema
             .index_of_column(column)
-            .map_err(|_| PlannerError::new(format!("column `{}` is not there", column.flat_name()), Span::UNKNOWN))?;
+            .map_err(|_| PlannerError::new(format!("column `{}` does not exist", column.flat_name()), Span::UNKNOWN))?;
         let arrow = self.schema.field(index).data_type();
         Ok(Expr::column(index, closed(arrow, &column.name, Span::UNKNOWN)?))
     }
@@ -214,7 +214,7 @@ impl Lowering<'_> {
         Ok(Expr::call("starts_with", args, DataType::Boolean))
     }
 
-    /// `ty`: the type of `value`, which is also the type of the result.
+    /// Lowers NULLIF. `ty` is the type of `value` and of the result.
     fn null_if(&self, value: &DfExpr, other: &DfExpr, ty: DataType) -> Lowered {
         null_if(self.expr(value)?, self.expr(other)?, ty).map_err(|error| PlannerError::new(error, Span::UNKNOWN))
     }
@@ -342,7 +342,7 @@ impl Lowering<'_> {
         }
     }
 
-    /// `row.field`, `row.field.field`, `map['key']`.
+    /// Lowers a field access: `row.field`, `row.field.field` or `map['key']`.
     fn get_field(&self, args: &[DfExpr]) -> Lowered {
         let Some((input, path)) = args.split_first() else {
             return Err(PlannerError::new("field access without a row", Span::UNKNOWN));
@@ -380,8 +380,8 @@ fn closed(arrow: &Arrow, what: &str, span: Span) -> Result<DataType, PlannerErro
 
 fn unsupported(expr: &DfExpr) -> PlannerError {
     if let DfExpr::ScalarSubquery(_) | DfExpr::OuterReferenceColumn(..) = expr {
-        let hint = "accepted: (SELECT MAX(v) FROM u WHERE u.k = t.k) in SELECT, WHERE and HAVING; below ORDER BY, LIMIT, OVER and \
-                    window functions a subquery reads no column of the query around it";
+        let hint = "accepted: (SELECT MAX(v) FROM u WHERE u.k = t.k) in SELECT, WHERE and HAVING; inside ORDER BY, \
+         LIMIT, OVER and window functions a subquery cannot read columns of the outer query";
         return PlannerError::new("this subquery is not supported", span_of(expr)).hint(hint);
     }
     let what = match expr {
@@ -449,7 +449,7 @@ fn operands(left: Expr, right: Expr, ty: &DataType) -> (Expr, Expr) {
     }
 }
 
-/// The operator for a core function that the planner has used only for its result type.
+/// The arithmetic operator for a built-in function that the planner used only to get Flink's result type.
 fn operator(builtin: Builtin) -> Option<BinaryOp> {
     Some(match builtin {
         Builtin::Plus => BinaryOp::Add,
@@ -492,7 +492,7 @@ fn untyped_nulls(builtin: Builtin, args: Vec<Expr>, ty: &DataType) -> Vec<Expr> 
     args.into_iter().map(|arg| to_type(arg, item)).collect()
 }
 
-/// A literal other than NULL: COUNT of it counts every row.
+/// Whether the expression is a non-NULL literal, for which COUNT counts every row.
 pub fn is_non_null_literal(expr: &DfExpr) -> bool {
     match expr {
         DfExpr::Alias(alias) => is_non_null_literal(&alias.expr),

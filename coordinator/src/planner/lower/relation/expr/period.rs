@@ -25,7 +25,7 @@ impl Lowering<'_> {
         Ok(one.and(other))
     }
 
-    /// The earlier and the later end. Where one of them is NULL, Flink takes the second for the earlier one.
+    /// The earlier and the later bound of a period. If one is NULL, Flink treats the second as the earlier one.
     fn period(&self, one: &DfExpr, other: &DfExpr) -> Result<(Expr, Expr), PlannerError> {
         let (one, mut other) = (self.expr(one)?, self.expr(other)?);
         let moment =
@@ -38,7 +38,7 @@ impl Lowering<'_> {
             let ty = one.ty.clone();
             other = Expr::binary(BinaryOp::Add, one.clone(), other, ty);
         }
-        // Both ends have the finer type, so that none is cut.
+        // Cast both bounds to the more precise type, so that neither is truncated.
         let (one, other) = same_type(one, other, &Operator::LtEq)?;
         let in_order = Expr::binary(BinaryOp::LtEq, one.clone(), other.clone(), DataType::Boolean);
         let either =

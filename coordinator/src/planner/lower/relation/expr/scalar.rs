@@ -1,4 +1,4 @@
-//! DataFusion's constants → constants of the closed set of types.
+//! Converts DataFusion's constants to literals of EdgeFlow's types.
 
 use datafusion_common::ScalarValue;
 use datafusion_common::arrow::array::Array;
@@ -7,7 +7,7 @@ use ef_proto::schema::DataType;
 
 const MS_A_DAY: i64 = 86_400_000;
 
-/// A literal with its type. Err names what has no counterpart.
+/// Converts a constant to a typed literal. The error names the unsupported type or value.
 pub fn literal(value: &ScalarValue) -> Result<Expr, String> {
     let ty = DataType::from_arrow(&value.data_type())
         .ok_or_else(|| format!("a constant of type {} is not supported", value.data_type()))?;

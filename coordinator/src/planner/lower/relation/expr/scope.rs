@@ -1,4 +1,4 @@
-//! The columns that an expression may name, while it is lowered.
+//! The schema against which an expression is lowered.
 
 use crate::planner::text::error::PlannerError;
 use datafusion_common::DFSchema;

@@ -1,4 +1,4 @@
-//! The interval that a join's condition leaves between the times of two rows.
+//! Derives the time bounds of an interval join from its condition.
 
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar};
 use ef_proto::plan::JoinInterval;
@@ -21,7 +21,7 @@ pub fn interval(conditions: &[Expr], times: &[usize], width: usize) -> Option<Jo
     conditions.iter().for_each(|condition| read(condition, times, width, &mut all));
     let found = all.into_iter().find_map(|(columns, bounds)| Some((columns, bounds.least?, bounds.most?)));
     let ((left, right), least, most) = found.filter(|(_, least, most)| least <= most)?;
-    // Event time is read in whole ms.
+    // Event time has millisecond precision, so round the bounds outwards.
     let (least_ms, most_ms) = (least.div_euclid(NANOS), -(-most).div_euclid(NANOS));
     Some(JoinInterval {
         left_time: left,
@@ -61,11 +61,11 @@ fn read(condition: &Expr, times: &[usize], width: usize, into: &mut Vec<((usize,
     bounds.most = bounds.most.into_iter().chain(most).min();
 }
 
-/// A column and the constant that is added to it.
+/// Matches `column ± interval`, and returns the column and the offset in ns.
 fn shifted(expr: &Expr) -> Option<(usize, i128)> {
     match &expr.kind {
         ExprKind::Column(column) => Some((*column, 0)),
-        // Another precision.
+        // Look through a cast that only changes the precision.
         ExprKind::Cast { input, .. } => {
             let (from, to) = (&input.ty, &expr.ty);
             let same = matches!(

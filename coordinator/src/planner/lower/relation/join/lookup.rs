@@ -1,8 +1,8 @@
-//! Joins with a table that is looked up: which comparisons make the key, what else a pair must fulfil, and the columns
-//! that answers must hold.
+//! Lowers lookup joins: decides which comparisons form the lookup key, which remain as a filter, and which columns the
+//! lookup must return.
 //!
-//! Expressions of both sides are collected over one row space, the left side's output columns and then the table's
-//! physical columns; only in the end it is known which of the latter are used.
+//! Expressions of both sides use one combined row: the left side's output columns, then the table's physical columns.
+//! Which of the latter are used is known only at the end.
 
 use super::side;
 use crate::planner::logical::catalog::{ColumnKind, Table};
@@ -23,17 +23,17 @@ use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What stands at the right of a lookup join.
+/// The right side of a lookup join.
 pub struct Right {
     table: Arc<Table>,
-    /// Over the table's physical columns; as many as the logical plan's node has.
+    /// The output columns of the logical plan's node, as expressions over the table's physical columns.
     columns: Vec<Expr>,
     names: Vec<Field>,
-    /// Over the same.
+    /// Predicates over the table's physical columns.
     filters: Vec<Expr>,
 }
 
-/// The right side of a join, if it is a table that is looked up, with what the optimizer has put above it.
+/// The right side of a join if it is a lookup table, including filters and projections that the optimizer has put on top of it.
 pub fn right(plan: &LogicalPlan) -> Result<Option<Right>, PlannerError> {
     match plan {
         LogicalPlan::TableScan(scan) => match scan.source.downcast_ref::<LookupSource>() {
@@ -96,11 +96,11 @@ impl Right {
     }
 }
 
-/// A comparison of one of the table's columns that can be looked up by.
+/// An equality on a column of the lookup table, which can become part of the lookup key.
 struct Compared {
-    /// Physical.
+    /// The index among the table's physical columns.
     column: usize,
-    /// Over the left side's output, or a literal; of the column's type.
+    /// The value to compare with, of the column's type: a literal or an expression over the left side's output.
     value: Expr,
 }
 
@@ -163,7 +163,7 @@ impl Lowering<'_> {
         left.make(&mut self.graph)?;
         let width = left.base.len();
 
-        // A key column is NULL exactly where there is no match: what is calculated is NULL there too.
+        // In a LEFT JOIN, computed columns must be NULL if there is no match, which is exactly when a key column is NULL.
         let first_key = compared[chosen[0]].column;
         let guarded = |column: Expr| match column.kind {
             ExprKind::Column(_) => column,
@@ -214,7 +214,7 @@ impl Lowering<'_> {
     }
 }
 
-/// What the condition compares the table's own columns with, and the rest of it.
+/// Splits the join condition into equalities on the table's columns and the remaining conditions.
 fn comparisons(join: &Join, right: &Right, visible: usize) -> Result<(Vec<Compared>, Vec<Expr>), PlannerError> {
     let shifted = |expr: Expr| expr.map_columns(&|at| visible + at);
     let (mut compared, mut conjuncts) = (Vec::new(), Vec::new());
@@ -231,7 +231,7 @@ fn comparisons(join: &Join, right: &Right, visible: usize) -> Result<(Vec<Compar
     if let Some(filter) = &join.filter {
         let mut joined = join.left.schema().as_ref().clone();
         joined.merge(join.right.schema());
-        // Merging drops columns of equal name, which a condition cannot name apart either.
+        // Merging drops columns with duplicate names, which the condition could not distinguish anyway.
         let filter = to_type(expr::lower(filter, &joined)?, &DataType::Boolean);
         let places = joined.iter().map(|(qualifier, field)| {
             let find = |schema: &DFSchema| schema.index_of_column_by_name(qualifier, field.name());
@@ -265,7 +265,7 @@ fn split(expr: Expr, into: &mut Vec<Expr>) {
     }
 }
 
-/// `column = 'constant'`, either way round.
+/// Matches `column = 'constant'`, in either order.
 fn constant(expr: &Expr, visible: usize) -> Option<Compared> {
     let ExprKind::Binary { op: BinaryOp::Eq, left, right } = &expr.kind else { return None };
     [(left, right), (right, left)].into_iter().find_map(|(column, value)| {
@@ -276,7 +276,7 @@ fn constant(expr: &Expr, visible: usize) -> Option<Compared> {
     })
 }
 
-/// The comparisons that make the connector's key, in its order.
+/// Selects the comparisons that form the connector's lookup key, in key order.
 fn keys(
     connector: &LookupConnector,
     table: &Table,
@@ -288,7 +288,7 @@ fn keys(
     let of = |at: usize| compared.iter().position(|one| one.column == at);
     let found = physical.fields.iter().enumerate().filter(|(at, _)| of(*at).is_some());
     let names: Vec<String> = found.map(|(_, field)| field.name.clone()).collect();
-    // Else a column that is compared as another type is the likely reason.
+    // If a key is missing, the likely reason is a column that is cast in the comparison, so report that.
     let cast = |name: Option<&str>| {
         let cast = residual.iter().flat_map(|expr| expr.children()).find_map(|side| {
             let ExprKind::Cast { input, .. } = &side.kind else { return None };
@@ -296,8 +296,10 @@ fn keys(
             (name.is_none_or(|name| name == field.name)).then_some((field, &side.ty))
         })?;
         let (Field { name, ty, .. }, other) = cast;
-        let message =
-            format!("column `{name}` of table `{}` is {ty}, and is compared as {other}: it is no key so", table.name);
+        let message = format!(
+            "column `{name}` of table `{}` is {ty}, and is compared as {other}, so it cannot be used as a key",
+            table.name
+        );
         Some(PlannerError::new(message, Span::UNKNOWN).hint(format!("accepted: CAST(… AS {ty}) = {name}")))
     };
     if names.is_empty() {
@@ -312,7 +314,8 @@ fn keys(
     });
     let joined: Vec<String> = joined.cloned().collect();
     let wanted = connector.keys(&table.primary_key, &names, &joined).map_err(|missing| {
-        let message = format!("`{missing}` is of the key of table `{}`, and the join does not compare it", table.name);
+        let message =
+            format!("`{missing}` is part of the key of table `{}`, and the join does not compare it", table.name);
         let error = PlannerError::new(message, Span::UNKNOWN).hint(format!("accepted: … AND o.x = d.{missing}"));
         cast(Some(&missing)).unwrap_or(error)
     })?;
@@ -321,7 +324,7 @@ fn keys(
         let at = physical.index_of(&name).expect("a connector takes only the table's columns");
         let ty = &physical.fields[at].ty;
         if !ty.has_text() {
-            return Err(PlannerError::new(format!("`{name}` is {ty}, which is no key"), Span::UNKNOWN)
+            return Err(PlannerError::new(format!("`{name}` is {ty}, which cannot be a key"), Span::UNKNOWN)
                 .hint("accepted: strings, numbers, booleans, dates and times"));
         }
         chosen.push(of(at).expect("compared"));

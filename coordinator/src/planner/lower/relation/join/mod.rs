@@ -1,5 +1,6 @@
-//! Joins, a file for each kind: on equal windows ([`windowed`]), of all rows with equal values ([`regular`]), with the version
-//! of a row's time ([`temporal`]), with the newest rows ([`shared`]), and with a table that is looked up ([`lookup`]).
+//! Lowers joins, with one file per kind: window joins ([`windowed`]), regular and interval joins ([`regular`]),
+//! event-time temporal joins ([`temporal`]), processing-time temporal joins ([`shared`]), and lookup joins
+//! ([`lookup`]).
 
 pub mod interval;
 pub mod lookup;
@@ -21,19 +22,19 @@ use ef_proto::plan::JoinKind;
 use ef_proto::schema::DataType;
 use side::{Both, Side, span};
 
-/// The inputs of a join that compares rows of both.
+/// The two inputs of a regular or window join.
 pub struct Inputs<'a> {
     join: &'a Join,
     kind: JoinKind,
-    /// The plans of a right semi join or right anti join are swapped.
+    /// The input plans. They are swapped for a right semi join or right anti join.
     plans: [&'a LogicalPlan; 2],
     left: Rel,
     right: Rel,
-    /// The values that must be equal, over the output columns of both inputs.
+    /// The equi-join keys, as expressions over the output columns of each input.
     equal: Vec<(Expr, Expr)>,
 }
 
-/// Both inputs with their columns made, and the condition for a pair of their rows.
+/// Both join inputs with their columns materialized, and the join keys and condition.
 pub struct Paired {
     both: Both,
     keys: Vec<(usize, usize)>,
@@ -50,7 +51,7 @@ impl Lowering<'_> {
         let (kind, is_swapped) = kind(join)?;
         let plans: [&LogicalPlan; 2] = if is_swapped { [&join.right, &join.left] } else { [&join.left, &join.right] };
         let (mut left, mut right) = (self.plan(plans[0])?, self.plan(plans[1])?);
-        // A costly column that serves the join and its output is computed once.
+        // Materialize costly columns, so that one used by both the join and its output is computed once.
         self.made_if_costly(&mut left)?;
         self.made_if_costly(&mut right)?;
         let mut equal = Vec::with_capacity(join.on.len());
@@ -73,7 +74,7 @@ impl Lowering<'_> {
     }
 }
 
-/// The kind, and whether the inputs change places.
+/// The join kind, and whether the inputs are swapped.
 fn kind(join: &Join) -> Result<(JoinKind, bool), PlannerError> {
     Ok(match join.join_type {
         JoinType::Inner => (JoinKind::Inner, false),
@@ -92,13 +93,13 @@ fn kind(join: &Join) -> Result<(JoinKind, bool), PlannerError> {
 }
 
 impl Inputs<'_> {
-    /// The equal values over the bases of both inputs.
+    /// The equi-join keys, as expressions over the base of each input.
     fn keys(&self) -> Vec<(Expr, Expr)> {
         let over_bases = |(l, r): &(Expr, Expr)| (self.left.over_base(l.clone()), self.right.over_base(r.clone()));
         self.equal.iter().map(over_bases).collect()
     }
 
-    /// The role of a key in windows, if it is the same in both inputs.
+    /// The window role of a key (such as window start or end), if it is the same in both inputs.
     fn role(&self, (l, r): &(Expr, Expr)) -> Option<Role> {
         Some(self.left.role_of(l)).filter(|role| *role == self.right.role_of(r))
     }
@@ -116,7 +117,8 @@ impl Inputs<'_> {
         }
     }
 
-    /// Makes the columns of both inputs. `excluding`: the values that NOT IN compares. `others`: more columns of the bases.
+    /// Materializes the columns of both inputs. `excluding` holds the values that NOT IN compares, and `others`
+    /// additional base columns.
     fn paired(
         self,
         keys: Vec<(Expr, Expr)>,
@@ -134,7 +136,8 @@ impl Inputs<'_> {
         let both = Both::make(sides, lowering)?;
         let place = |pair| both.pair(pair);
         let mut filter = condition(join, plans, &both)?;
-        // NOT IN: a pair excludes the left row unless it is surely different, so also when a side is NULL.
+        // NOT IN: a right row excludes the left row unless the values definitely differ, so a NULL on either side
+        // excludes it too.
         if let Some((l, r)) = excluding.map(place) {
             let equal = Expr::binary(BinaryOp::Eq, both.column(l), both.column(both.width() + r), DataType::Boolean);
             let matches = Expr::unary(UnaryOp::IsNotFalse, equal, DataType::Boolean);
@@ -145,12 +148,12 @@ impl Inputs<'_> {
     }
 }
 
-/// The join's own condition, over the columns of both inputs.
+/// The join's non-equi condition, over the columns of both inputs.
 fn condition(join: &Join, plans: [&LogicalPlan; 2], both: &Both) -> Result<Option<Expr>, PlannerError> {
     let Some(filter) = &join.filter else { return Ok(None) };
     let mut joined = plans[0].schema().as_ref().clone();
     joined.merge(plans[1].schema());
-    // Merging drops columns of equal name, which a filter cannot name apart either.
+    // Merging drops columns with duplicate names, which the filter could not distinguish anyway.
     let filter = to_type(expr::lower(filter, &joined)?, &DataType::Boolean);
     let columns = joined.iter().map(|(qualifier, field)| {
         let find = |plan: &LogicalPlan| plan.schema().index_of_column_by_name(qualifier, field.name());

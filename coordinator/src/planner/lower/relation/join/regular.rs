@@ -1,4 +1,4 @@
-//! Joins of all rows with equal values, whenever they come. A condition that bounds the time between them bounds the state.
+//! Lowers regular joins, which match rows regardless of arrival time, and interval joins, whose time bounds limit the state.
 
 use super::interval::interval;
 use super::side::span;
@@ -26,10 +26,12 @@ impl Lowering<'_> {
                 let is_cross = join.on.is_empty() && join.filter.is_none();
                 let what = if is_cross { "a cross join" } else { "a join without an equal column" };
                 return Err(PlannerError::new(format!("{what} is not supported"), span(join)).hint(
-                    "accepted: ON l.column = r.column, and more conditions with AND; without it one side has to end, as files do",
+                    "accepted: ON l.column = r.column, and more conditions with AND; without it one side \
+                     must be bounded, as files are",
                 ));
             }
-            // All rows have one key. A NULL in the subquery of a NOT IN excludes every row, and an input that ends is bounded.
+            // Give all rows the same key: with NOT IN, a NULL in the subquery must exclude every row; otherwise one
+            // input is bounded.
             let one = Expr::literal(Scalar::Int(1), DataType::Int32);
             keys.push((one.clone(), one));
         }
@@ -65,7 +67,7 @@ impl Lowering<'_> {
         let changelog = node.updates();
         let mut out = both.joined(kind, OperatorKind::Join(node), changelog, &mut self.graph);
         out.inserts = inserts;
-        // The columns whose event time no later row can fall behind stay time attributes.
+        // Time columns for which the output watermark still holds remain time attributes.
         if let Some(interval) = interval {
             if matches!(kind, JoinKind::Inner | JoinKind::Left | JoinKind::Semi | JoinKind::Anti) {
                 out.roles[interval.left_time] = Role::Rowtime;

@@ -1,4 +1,4 @@
-//! `FOR SYSTEM_TIME AS OF o.proc_time` with a table that the job reads: all subtasks have its newest rows.
+//! Lowers `FOR SYSTEM_TIME AS OF o.proc_time` on a source table, whose newest rows are broadcast to all subtasks.
 
 use super::side::{Both, Side, push_keys};
 use super::temporal::{condition, keys};
@@ -11,7 +11,7 @@ use datafusion_common::Column;
 use ef_proto::plan::TemporalJoin;
 
 impl Lowering<'_> {
-    /// `key`: the primary key of the right table. Empty: all its rows count.
+    /// `key` is the primary key of the right table. If it is empty, all of the table's rows are joined.
     pub fn shared_join(&mut self, node: &TemporalNode, key: &[Column]) -> Result<Rel, PlannerError> {
         let (left, right) = (self.rows(&node.left)?, self.plan(&node.right)?);
         if left.changelog {

@@ -1,4 +1,4 @@
-//! The two inputs of a join, and the rows that they make together.
+//! The two inputs of a join, and the combined output row.
 
 use crate::planner::lower::graph::Graph;
 use crate::planner::lower::graph::columns::column_of;
@@ -13,7 +13,7 @@ use ef_proto::expr::{Expr, ExprKind};
 use ef_proto::plan::{JoinKind, OperatorKind};
 use ef_proto::schema::{Field, Schema};
 
-/// One input: its visible columns, then what else the join needs.
+/// One input of a join: its visible columns, then additional expressions that the join needs.
 pub struct Side {
     rel: Rel,
     wanted: Vec<(Expr, Field)>,
@@ -26,7 +26,7 @@ impl Side {
         Side { rel, wanted }
     }
 
-    /// The position of this expression among the wanted ones.
+    /// Adds an expression unless it is already present, and returns its position.
     pub fn push(&mut self, expr: Expr) -> usize {
         let found = self.wanted.iter().position(|(wanted, _)| *wanted == expr);
         found.unwrap_or_else(|| {
@@ -44,18 +44,18 @@ impl Side {
         self.push(self.rel.base.column(index))
     }
 
-    /// The roles of the visible columns in windows.
+    /// The window roles of the visible columns.
     fn roles(&self) -> impl Iterator<Item = Role> {
         let role = |column: &Expr| column_of(column).and_then(|base| self.rel.roles.get(base)).copied();
         self.rel.columns.iter().map(move |column| role(column).unwrap_or_default())
     }
 }
 
-/// Both inputs with their columns made. In the rows of the join the columns of the left input stand first.
+/// Both join inputs with their columns materialized. The join's rows have the left input's columns first.
 pub struct Both {
     pub left: Made,
     pub right: Made,
-    /// The columns of both.
+    /// The columns of both inputs.
     pub schema: Schema,
     /// Positions of the visible columns, those of the left input first.
     pub visible: Vec<usize>,
@@ -63,7 +63,7 @@ pub struct Both {
     pub of_left: usize,
     /// Names of the visible columns.
     pub names: Vec<Field>,
-    /// The roles of the visible columns in windows.
+    /// The window roles of the visible columns.
     pub roles: Vec<Role>,
 }
 
@@ -95,7 +95,7 @@ impl Both {
         self.schema.column(at)
     }
 
-    /// Adds the operator. A semi join or anti join has the columns of the left input alone.
+    /// Adds the join operator. A semi join or anti join outputs only the left input's columns.
     pub fn joined(&self, kind: JoinKind, node: OperatorKind, changelog: bool, graph: &mut Graph) -> Rel {
         let width = self.width();
         let is_half = matches!(kind, JoinKind::Semi | JoinKind::Anti);
@@ -121,13 +121,13 @@ impl Both {
     }
 }
 
-/// The place of the join's condition.
+/// The SQL position of the join's condition.
 pub fn span(join: &Join) -> Span {
     let sides = join.on.iter().flat_map(|(l, r): &(DfExpr, DfExpr)| [l, r]).chain(&join.filter);
     sides.map(span_of).find(Span::is_known).unwrap_or(Span::UNKNOWN)
 }
 
-/// Adds a pair of keys to the sides, the right one in the type of the left one.
+/// Adds a pair of keys to the two sides, casting the right key to the left key's type.
 pub fn push_keys([left, right]: &mut [Side; 2], (l, r): (Expr, Expr)) -> (usize, usize) {
     let r = to_type(r, &l.ty);
     (left.push(l), right.push(r))

@@ -1,4 +1,4 @@
-//! Joins with the version at a row's event time.
+//! Lowers event-time temporal joins.
 
 use super::side::{Both, Side, push_keys};
 use crate::planner::logical::catalog::scanned;
@@ -38,7 +38,7 @@ impl Lowering<'_> {
                         "accepted: ROW_NUMBER() OVER (PARTITION BY key ORDER BY ts DESC) AS n … WHERE n = 1",
                     );
                 };
-                // The number, which is 1.
+                // Drop the row number column, which is always 1.
                 right.base.fields.pop();
                 right.roles.pop();
                 right.changelog = false;
@@ -90,8 +90,8 @@ impl Lowering<'_> {
         Ok(self.versioned(node, both, changelog, windowing, join))
     }
 
-    /// Adds a join that finds versions for the rows of the left side. `changelog`: the right side may retract rows.
-    /// `windowing`: that of the left side.
+    /// Adds a temporal join operator. `changelog` is whether the right side may retract rows, and `windowing` is the
+    /// left side's windowing.
     pub fn versioned(
         &mut self,
         node: &TemporalNode,
@@ -118,13 +118,13 @@ impl Lowering<'_> {
     }
 }
 
-/// The equal keys of the join, over the bases of its sides.
+/// The equi-join keys, as expressions over the base of each side.
 pub fn keys(node: &TemporalNode, left: &Rel, right: &Rel) -> Result<Vec<(Expr, Expr)>, PlannerError> {
     let key = |expr, plan: &LogicalPlan, rel: &Rel| expr::lower(expr, plan.schema()).map(|key| rel.over_base(key));
     node.on.iter().map(|(l, r)| Ok((key(l, &node.left, left)?, key(r, &node.right, right)?))).collect()
 }
 
-/// The condition for a pair of rows besides its keys, over the columns of both sides.
+/// The join's non-equi condition, over the columns of both sides.
 pub fn condition(node: &TemporalNode, both: &Both) -> Result<Option<Expr>, PlannerError> {
     let Some(filter) = &node.filter else { return Ok(None) };
     let lowered = expr::to_type(expr::lower(filter, &node.schema)?, &DataType::Boolean);

@@ -1,4 +1,4 @@
-//! Joins of two windowed inputs on equal windows: all rows of a window are joined when it closes.
+//! Lowers window joins: the rows of equal windows of two inputs are joined when the window closes.
 
 use super::side::span;
 use super::{Inputs, Paired};
@@ -10,7 +10,7 @@ use datafusion_common::NullEquality;
 use ef_proto::plan::{JoinKind, OperatorKind, WindowJoin};
 
 impl Inputs<'_> {
-    /// The windows that the join compares. None: it is no window join.
+    /// The windows that the join compares. None if it is not a window join.
     pub fn windowing(&self) -> Result<Option<Windowing>, PlannerError> {
         let keys = self.keys();
         let has = |wanted: Role| keys.iter().any(|pair| self.role(pair) == Some(wanted));
@@ -64,7 +64,7 @@ impl Lowering<'_> {
             zone: windowing.zone.clone(),
         });
         let mut out = both.joined(kind, node, false, &mut self.graph);
-        // The windows of the side that is always there are the row's windows.
+        // The output keeps the window columns of the side that is never padded with NULLs.
         let columns = match kind {
             JoinKind::Full => return Ok(out),
             JoinKind::Right => both.of_left..both.visible.len(),
