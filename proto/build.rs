@@ -3,9 +3,9 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto");
-    // Stored and shared messages first: the services refer to them by the module that holds them here.
+    // Compile the stored and shared messages first: the services refer to them by their module path in this crate.
     let messages = protox::compile(["proto/checkpoint.proto", "proto/plan.proto"], ["proto"])?;
-    // Maps in order, so that a message has one encoding.
+    // Use sorted maps, so that a message has a deterministic encoding.
     tonic_prost_build::configure().btree_map(".").compile_fds(messages)?;
     let files = [
         "proto/access.proto",
@@ -23,18 +23,18 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(".")
         .extern_path(".edgeflow.checkpoint.v1", "crate::wire::generated::checkpoint")
         .extern_path(".edgeflow.plan.v1", "crate::wire::generated::plan")
-        // A batch's buffers are handed on, not copied.
+        // Pass a batch's buffers on without copying them.
         .bytes(".edgeflow.exchange.v1")
         .bytes(".edgeflow.bridge.v1")
         // efctl shows these messages as JSON and YAML.
         .type_attribute(".edgeflow.control.v1", "#[derive(serde::Serialize, serde::Deserialize)]")
-        // People who write them leave out what they do not need.
+        // Users who write these messages may omit fields.
         .message_attribute(".edgeflow.control.v1", "#[serde(default)]")
-        // The log of the coordinator compares them; prost does not see that lists of messages can be.
+        // The coordinator's log compares these messages, and prost does not derive `Eq` for repeated message fields.
         .message_attribute(".edgeflow.control.v1.SiteJob", "#[derive(Eq)]")
         .message_attribute(".edgeflow.control.v1.Holdings", "#[derive(Eq)]")
         .message_attribute(".edgeflow.control.v1.Losses", "#[derive(Eq)]")
-        // Both ends of a bridge store it.
+        // Both ends of a bridge store this message.
         .type_attribute(".edgeflow.bridge.v1.Start", "#[derive(serde::Serialize, serde::Deserialize)]")
         .type_attribute(".edgeflow.access.v1", "#[derive(serde::Serialize, serde::Deserialize)]")
         .compile_fds(services)?;

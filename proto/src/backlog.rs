@@ -1,24 +1,24 @@
-//! The rows that wait at a site. A site that is away is taken to go on at the rate of its last hour of work.
+//! Estimates the backlog of rows at a site. An offline site is assumed to continue at the rate of its last hour of work.
 
 use crate::wire::generated::control::{Backlog, Site, SiteJob};
 
-/// What has piled up in less time says nothing about the next hours.
+/// Minimum age of a backlog from which a rate is estimated. A shorter period does not predict the next hours.
 const RATE_FROM_MS: u64 = 10_000;
 
 const HOUR_MS: f64 = 3_600_000.0;
 
-/// What is known of the rows that wait by now.
+/// How accurately a site's current backlog is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Known {
-    /// As the site has said.
+    /// As reported by the site.
     Said,
-    /// With those that must have come since.
+    /// Estimated: includes the rows that must have been buffered since the last report.
     About,
-    /// Rows may have come, and nobody knows how many.
+    /// Unknown: more rows may have been buffered since the last report.
     Nothing,
 }
 
-/// What waits at a site by now. A job goes on while its site is away, and nothing leaves, until its log is full.
+/// Estimates a site's current backlog. While the site is offline, a job keeps buffering rows until its log is full.
 pub fn by_now(site: &Site, jobs: &[SiteJob], now_ms: u64) -> (Backlog, Known) {
     let mut known = Known::Said;
     let hours = now_ms.saturating_sub(site.seen_at_ms) as f64 / HOUR_MS;
@@ -61,9 +61,9 @@ fn total(jobs: &[SiteJob]) -> Backlog {
     })
 }
 
-/// When a site that is away has no room for more rows of these jobs: the first log that is full, or the disk. Older versions do
-/// not say how fast rows come: there all rows since the oldest wait, so the rate is backlog ÷ age. None: it is not known, or the
-/// site is connected, where rows leave as well.
+/// Estimates the time until an offline site runs out of space for these jobs: the first log or the disk is full. Older
+/// versions do not report the input rate, so for them it is backlog ÷ age of the oldest row. Returns `None` if the rate
+/// is unknown, or if the site is connected and therefore also sends rows.
 pub fn full_in_ms(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<u64> {
     if site.state != "AWAY" {
         return None;

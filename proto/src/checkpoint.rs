@@ -1,7 +1,7 @@
-//! The checkpoint manifest: what a completed checkpoint consists of, and where its objects lie.
+//! The checkpoint manifest: the contents of a completed checkpoint, and the paths of its objects.
 //!
-//! A manifest is written once, by create-only put, after all its files; whoever reads it checks the crc in its last
-//! four bytes. References for garbage collection are derived from manifests and from nothing else.
+//! A manifest is written once, with a create-only put, after all its files. Readers verify the CRC in its last four
+//! bytes. Garbage collection derives its references only from manifests.
 
 use crate::error::Error;
 use crate::ids::{Epoch, Incarnation, JobId, OperatorId};
@@ -24,13 +24,13 @@ pub struct Manifest {
     pub job: JobId,
     pub incarnation: Incarnation,
     pub epoch: Epoch,
-    /// Milliseconds since the epoch at the trigger, for people and retention; nothing is ordered by it.
+    /// Trigger time in milliseconds since the Unix epoch. Used for display and retention, never for ordering.
     pub triggered_at_ms: i64,
     /// The job's sources had all ended: restoring it finds nothing left to do.
     pub terminal: bool,
     pub max_parallelism: u16,
     pub operators: Vec<OperatorState>,
-    /// The versions of models for the rows after this checkpoint.
+    /// The model versions that apply to the rows after this checkpoint.
     #[serde(default, skip_serializing_if = "Assignment::is_empty")]
     pub models: Assignment,
 }
@@ -49,15 +49,15 @@ pub struct SubtaskState {
     pub index: u32,
     /// The key groups that the keyed files hold; empty where there is no keyed state.
     pub key_groups: Range<u16>,
-    /// How `keyed` is to be read.
+    /// The storage format of `keyed`.
     pub layout: Layout,
     pub keyed: Vec<StateFile>,
-    /// State that belongs to no key: split offsets, pending sink files, watermarks. Opaque to all but its operator;
-    /// on rescale every new subtask is given the blobs of all old ones.
+    /// Non-keyed state: split offsets, pending sink files, watermarks. Only its operator can interpret it. On rescale,
+    /// every new subtask receives the blobs of all old subtasks.
     pub blob: Vec<u8>,
     /// The subtask had ended before the checkpoint.
     pub ended: bool,
-    /// None: an older worker has not counted it.
+    /// `None` if written by an older worker, which did not count the contents.
     #[serde(default)]
     pub contents: Option<Contents>,
 }
@@ -71,18 +71,18 @@ pub enum Layout {
     RocksDb,
 }
 
-/// One immutable object.
+/// An immutable file of keyed state in the store.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct StateFile {
-    /// Path below the job's root in the store.
+    /// Path relative to the job's root in the store.
     pub path: String,
-    /// Name under which the owner wants it back (RocksDB: `000012.sst`, `CURRENT`, …).
+    /// The local file name to restore it under (RocksDB: `000012.sst`, `CURRENT`, …).
     pub name: String,
     pub bytes: u64,
     pub crc32: u32,
 }
 
-/// Paths below a job's root (`<state-dir>/jobs/<job>/` or the same in an object store).
+/// Paths relative to a job's root (`<state-dir>/jobs/<job>/`, or the same in an object store).
 pub mod path {
     use super::*;
 
@@ -98,7 +98,7 @@ pub mod path {
     }
 
     /// `shared/<operator>/<subtask>/<db_uid>/<incarnation>-<epoch>-<name>`. `db_uid` is fresh at every open of a
-    /// store, because two databases restored from one checkpoint go on with the same file numbers.
+    /// store, because two databases restored from one checkpoint continue with the same file numbers.
     pub fn state_file(
         operator: OperatorId,
         subtask: u32,
@@ -128,7 +128,7 @@ impl Manifest {
         self.operators.iter().flat_map(|op| &op.subtasks).flat_map(|subtask| &subtask.keyed)
     }
 
-    /// Gives state of an older text to the plan's operators that go on with it. Returns who does.
+    /// Reassigns the state of an older revision to the plan's operators that inherit it. Returns the mappings that were applied.
     pub fn inherit(&mut self, plan: &Plan) -> Vec<Heir> {
         let mut heirs = Vec::new();
         for heir in &plan.heirs {
@@ -142,12 +142,12 @@ impl Manifest {
         heirs
     }
 
-    /// As it is stored.
+    /// Encodes the manifest in its stored format.
     pub fn encode(&self) -> Vec<u8> {
         FRAME.seal(&wire::Manifest::from(self))
     }
 
-    /// Refuses everything that `encode` has not written in full.
+    /// Decodes a manifest. Rejects anything but the complete output of `encode`.
     pub fn decode(bytes: &[u8]) -> Result<Manifest, Error> {
         let manifest: wire::Manifest = FRAME.open(bytes).map_err(Error::corrupt)?;
         manifest.try_into().map_err(|fault: Fault| Error::corrupt(format!("manifest.{fault}")))

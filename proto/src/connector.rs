@@ -1,7 +1,7 @@
 //! Typed connector and format options, parsed from a table's `WITH (…)` map.
 //!
 //! Parsing checks every key and value: an unknown key, a missing one or a bad value is an [`OptionError`] that names
-//! the key, what was found and what would be accepted. Whether a path exists is the connector's business.
+//! the key, what was found and what would be accepted. The connector itself checks whether a path exists.
 
 use crate::schema::{DataType, Field};
 use serde::{Deserialize, Serialize};
@@ -63,10 +63,10 @@ pub use spelling::{DateOrder, EpochUnit, Spelling};
 pub use units::{MEMORY_ACCEPTED, MEMORY_BYTES_MIN, parse_state_memory};
 pub use units::{parse_boolean, parse_duration_ms, parse_duration_us, parse_instant_ms, parse_memory_bytes};
 
-/// The key of the METADATA column that every table has that is read: the site that reads the row.
+/// The key of the METADATA column that every source table has: the site that reads the row.
 pub const SITE: &str = "site";
 
-/// What types a connector's METADATA column can have; None where this one will do.
+/// Checks the type of a connector's METADATA column. Returns the accepted types on a mismatch, otherwise `None`.
 pub fn metadata_refused(connector: &str, key: &str, field: &Field) -> Option<&'static str> {
     match connector {
         _ if key == SITE => (field.ty != DataType::String).then_some("STRING"),
@@ -76,7 +76,7 @@ pub fn metadata_refused(connector: &str, key: &str, field: &Field) -> Option<&'s
     }
 }
 
-/// Where a source reads.
+/// The connector of a source, with its typed options.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SourceConnector {
     Filesystem(FilesystemSource),
@@ -88,11 +88,11 @@ pub enum SourceConnector {
     Described(DescribedSource),
 }
 
-/// Where a sink writes.
+/// The connector of a sink, with its typed options.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SinkConnector {
     Filesystem(FilesystemSink),
-    /// Rows to standard output with the table's name before them, Flink's `print`.
+    /// Flink's `print`: writes rows to standard output, prefixed with the table's name.
     Print {
         prefix: Option<String>,
     },
@@ -141,27 +141,27 @@ impl SinkConnector {
     }
 }
 
-/// `'connector' = 'datagen'`. Row i is the same whatever the parallelism: its values follow from the seed, the
-/// column's name and i alone (but for `Past`, and `EventTime` from `now`).
+/// Options of `'connector' = 'datagen'`. Row i is the same at any parallelism: its values depend only on the seed, the
+/// column's name and i (except for `Past`, and `EventTime` that starts at `now`).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Datagen {
     /// None: as fast as possible.
     pub rows_per_second: Option<u64>,
-    /// None: unbounded. A sequence that is shorter ends the source, so this is at most its length.
+    /// `None`: unbounded. The shortest sequence column ends the source, so this is at most its length.
     pub number_of_rows: Option<u64>,
     pub seed: u64,
     /// One per physical column, in order.
     pub fields: Vec<DatagenField>,
 }
 
-/// How a column's values are made. `distinct` draws from that many values only; `null_rate` is the share of NULLs.
+/// How a column's values are generated. `distinct` limits the number of different values; `null_rate` is the share of NULLs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum DatagenField {
     /// Uniform in [min, max]; for TINYINT to BIGINT.
     Integer { min: i64, max: i64, distinct: Option<u64>, null_rate: f64 },
     /// Uniform in [min, max]; for FLOAT, DOUBLE and DECIMAL (rounded to its scale).
     Float { min: f64, max: f64, distinct: Option<u64>, null_rate: f64 },
-    /// That many hexadecimal digits (STRING) or random bytes (BYTES).
+    /// `length` hexadecimal digits (STRING) or random bytes (BYTES).
     Text { length: u32, distinct: Option<u64>, null_rate: f64 },
     /// The clock minus uniform[0, max_past_ms]; for DATE, TIME, TIMESTAMP and TIMESTAMP_LTZ.
     Past { max_past_ms: u64, null_rate: f64 },
@@ -174,13 +174,13 @@ pub enum DatagenField {
     EventTime { start_ms: Option<i64>, step_us: u64, disorder_ms: u64 },
 }
 
-/// `'connector' = 'nexmark'`: the auction model of 1 person, 3 auctions, 46 bids in 50 events, with the columns of
-/// the Nexmark DDL (`event_type`, `person`, `auction`, `bid`).
+/// Options of `'connector' = 'nexmark'`: the auction model with 1 person, 3 auctions and 46 bids per 50 events, and the
+/// columns of the Nexmark DDL (`event_type`, `person`, `auction`, `bid`).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Nexmark {
-    /// `'nexmark.table'`: only these events, with their columns at the top. None: all events, nested.
+    /// `'nexmark.table'`: generate only these events, with their fields as top-level columns. `None`: all events, nested.
     pub table: Option<NexmarkTable>,
-    /// `'events.num'`, those of other tables included; None: unbounded.
+    /// `'events.num'`, which includes the events of the other tables. `None`: unbounded.
     pub events: Option<u64>,
     /// `'first-event.rate'`: events per second of event time.
     pub event_rate: u64,
@@ -189,7 +189,7 @@ pub struct Nexmark {
     pub seed: u64,
     /// Event time of the first event, ms since the epoch.
     pub base_time_ms: i64,
-    /// Arrival is out of order by at most this.
+    /// Maximum out-of-orderness of the events.
     pub disorder_ms: u64,
 }
 
@@ -204,7 +204,7 @@ pub enum NexmarkTable {
 pub enum Format {
     Json(Json),
     Csv(Csv),
-    /// Debezium-free changelog: `{"op":"+U","data":{…}}` a line. Sinks of changelogs on `filesystem`.
+    /// A changelog with one `{"op":"+U","data":{…}}` per line, simpler than Debezium's. Used by `filesystem` sinks of changelogs.
     ChangelogJson(Json),
     Raw(Raw),
     DebeziumJson(DebeziumJson),
@@ -219,9 +219,9 @@ pub enum OnError {
     /// Stop the job with file, line and reason (the default).
     #[default]
     Fail,
-    /// Count it, write it to the error table if there is one, go on.
+    /// Count the row, write it to the error table if there is one, and continue.
     Skip,
-    /// `'ignore-parse-errors'` without an error table, as in Flink: a field that cannot be read is NULL, and counted. A
-    /// row that is no record at all, or has such a field in a NOT NULL column, is skipped, and counted.
+    /// `'ignore-parse-errors'` without an error table, as in Flink: an unreadable field becomes NULL and is counted. A
+    /// row that is not a valid record, or has such a field in a NOT NULL column, is skipped and counted.
     Null,
 }

@@ -1,28 +1,27 @@
-//! The table of counters. A row is all that a new counter needs besides the code that counts: heartbeats, `/metrics`,
-//! `efctl top`, `efctl describe job` and the summary of a run go over the table.
+//! The table of counters. A new counter needs only a row here and the code that counts: heartbeats, `/metrics`, `efctl
+//! top`, `efctl describe job` and the run summary all iterate over the table.
 //!
-//! A counter travels and is stored under its name, so a name never changes. Who meets a name that it does not know, from a newer
-//! version, ignores it.
+//! Counters are sent and stored by name, so a name never changes. Unknown names, from a newer version, are ignored.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::{Index, IndexMut};
 
-/// What a counter says, which decides where it is shown.
+/// The category of a counter, which determines where it is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// What passes through an operator.
+    /// Throughput of an operator.
     Flow,
-    /// What reaches no result. Shown for the whole job, with its sites.
+    /// Data that contributes to no result. Shown for the whole job, including its sites.
     Loss,
-    /// What a source met and went on with. Shown like a loss.
+    /// A non-fatal event, such as a source's connection error. Shown like a loss.
     Notice,
-    /// What the thread of a task did with its time.
+    /// How a task's thread spent its time.
     Time,
-    /// What an operator holds now, or what waits for it: no sum over time.
+    /// A gauge: an operator's current memory or input backlog. It is not summed over time.
     Level,
-    /// A part of the time that the newest checkpoint took in a task.
+    /// The duration of one phase of the latest checkpoint in a task.
     Checkpoint,
 }
 
@@ -31,7 +30,7 @@ pub enum Unit {
     Rows,
     Bytes,
     Milliseconds,
-    /// Errors, fields, numbers.
+    /// A plain count, such as of errors or fields.
     Count,
 }
 
@@ -56,43 +55,43 @@ macro_rules! counters {
 
 counters! {
     // id, stored name, unit, kind, help
-    RowsIn, "rows_in", Rows, Flow, "Rows that an operator took, or a source read.";
-    RowsOut, "rows_out", Rows, Flow, "Rows that an operator passed on.";
-    Bytes, "bytes", Bytes, Flow, "Bytes that a source read or a sink wrote, as they are outside.";
-    LateRows, "late_rows", Rows, Loss, "Rows that came when their windows were over.";
+    RowsIn, "rows_in", Rows, Flow, "Rows that an operator received, or a source read.";
+    RowsOut, "rows_out", Rows, Flow, "Rows that an operator emitted.";
+    Bytes, "bytes", Bytes, Flow, "Bytes that a source read or a sink wrote, in their external format.";
+    LateRows, "late_rows", Rows, Loss, "Rows that arrived after their windows had closed.";
     NullTimeRows, "null_time_rows", Rows, Loss, "Rows in no window, because their time was NULL.";
     BadRows, "bad_rows", Rows, Loss, "Rows that sources could not read.";
     FailedFields, "failed_fields", Count, Loss, "Fields that sources could not read, and that are NULL.";
-    DroppedRows, "dropped_rows", Rows, Loss, "Rows that sinks left out, or that were deleted to make room.";
-    LostRows, "lost_rows", Rows, Loss, "Rows that were gone before they could be read.";
-    LostBytes, "lost_bytes", Bytes, Loss, "Bytes of followed files that were gone before they were read.";
+    DroppedRows, "dropped_rows", Rows, Loss, "Rows that sinks skipped, or that were deleted to free space.";
+    LostRows, "lost_rows", Rows, Loss, "Rows that were deleted before they could be read.";
+    LostBytes, "lost_bytes", Bytes, Loss, "Bytes of monitored files that were deleted before they were read.";
     UnscoredRows, "unscored_rows", Rows, Notice, "Rows with NULL outputs, because their model had no version or failed.";
-    UnlearnedRows, "unlearned_rows", Rows, Notice, "Rows not learned from, for an unknown class or a value that is not finite.";
-    AheadRows, "ahead_rows", Rows, Notice, "Rows too far in the future to move event time.";
-    Duplicates, "duplicates", Rows, Notice, "Messages left out, because their key had been there before.";
-    Tombstones, "tombstones", Rows, Notice, "Messages without a value, which are no rows.";
-    ConnectionErrors, "connection_errors", Count, Notice, "Errors of sources after which they went on.";
-    CommitFailures, "commit_failures", Count, Notice, "Checkpoints whose offsets a Kafka group was not told.";
-    Busy, "busy_ms", Milliseconds, Time, "Time in which a task worked.";
+    UnlearnedRows, "unlearned_rows", Rows, Notice, "Rows not used for learning, because of an unknown class or a non-finite value.";
+    AheadRows, "ahead_rows", Rows, Notice, "Rows too far in the future to advance event time.";
+    Duplicates, "duplicates", Rows, Notice, "Messages skipped as duplicates of an earlier key.";
+    Tombstones, "tombstones", Rows, Notice, "Messages without a value, which produce no rows.";
+    ConnectionErrors, "connection_errors", Count, Notice, "Errors that sources recovered from.";
+    CommitFailures, "commit_failures", Count, Notice, "Checkpoints whose offsets could not be committed to a Kafka group.";
+    Busy, "busy_ms", Milliseconds, Time, "Time in which a task was busy.";
     Idle, "idle_ms", Milliseconds, Time, "Time in which a task waited for rows.";
-    Blocked, "blocked_ms", Milliseconds, Time, "Time in which a task waited for slower ones below it.";
-    MemoryBytes, "memory_bytes", Bytes, Level, "Memory that the state of an operator takes.";
+    Blocked, "blocked_ms", Milliseconds, Time, "Time in which a task was backpressured by downstream tasks.";
+    MemoryBytes, "memory_bytes", Bytes, Level, "Memory used by the state of an operator.";
     WaitingRows, "waiting_rows", Rows, Level, "Rows that wait to be read by a source, from Kafka or MQTT.";
     WaitingBytes, "waiting_bytes", Bytes, Level, "Bytes of files that wait to be read by a source.";
-    Epoch, "epoch", Count, Checkpoint, "The checkpoint that the next four times are of.";
-    StartDelay, "start_delay_ms", Milliseconds, Checkpoint, "From its trigger until its barrier reached the task.";
-    Alignment, "alignment_ms", Milliseconds, Checkpoint, "Until the barrier had come from all inputs.";
-    Snapshot, "snapshot_ms", Milliseconds, Checkpoint, "Until the snapshot was taken, while the task stood still.";
-    Upload, "upload_ms", Milliseconds, Checkpoint, "Until the snapshot was uploaded, while the task went on.";
+    Epoch, "epoch", Count, Checkpoint, "The checkpoint that the next four durations refer to.";
+    StartDelay, "start_delay_ms", Milliseconds, Checkpoint, "Time from the trigger until the barrier reached the task.";
+    Alignment, "alignment_ms", Milliseconds, Checkpoint, "Time until the barrier had arrived from all inputs.";
+    Snapshot, "snapshot_ms", Milliseconds, Checkpoint, "Time to take the snapshot, during which the task was paused.";
+    Upload, "upload_ms", Milliseconds, Checkpoint, "Time to upload the snapshot, during which the task continued.";
 }
 
 impl Counter {
-    /// Under which it is stored, sent and documented.
+    /// The name under which the counter is stored, sent and documented.
     pub fn name(self) -> &'static str {
         self.row().0
     }
 
-    /// What it is called on the page for Prometheus, which has base units.
+    /// The counter's Prometheus metric name, which uses base units.
     pub fn metric(self) -> String {
         let name = self.name().strip_suffix("_ms").map_or_else(|| self.name().into(), |name| format!("{name}_seconds"));
         match self.kind() {
@@ -111,12 +110,12 @@ impl Counter {
         self.row().2
     }
 
-    /// One sentence for people.
+    /// A one-sentence description for users.
     pub fn help(self) -> &'static str {
         self.row().3
     }
 
-    /// Whether people are told of each of them: what was lost, late, doubled or refused.
+    /// Whether increments are reported to users: lost, late, duplicate or rejected data.
     pub fn is_told(self) -> bool {
         matches!(self.kind(), Kind::Loss | Kind::Notice)
     }
@@ -130,7 +129,7 @@ impl Counter {
     }
 }
 
-/// As words: `late rows`.
+/// Formats the name as words: `late rows`.
 impl fmt::Display for Counter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name().trim_end_matches("_ms").replace('_', " "))
@@ -142,7 +141,7 @@ impl fmt::Display for Counter {
 #[serde(from = "BTreeMap<String, u64>", into = "BTreeMap<String, u64>")]
 pub struct Counts([u64; Counter::ALL.len()]);
 
-// Arrays have a default only up to 32 elements.
+// Arrays implement `Default` only up to 32 elements.
 impl Default for Counts {
     fn default() -> Counts {
         Counts([0; Counter::ALL.len()])
@@ -150,7 +149,7 @@ impl Default for Counts {
 }
 
 impl Counts {
-    /// Those that are not 0.
+    /// Iterates over the non-zero counters.
     pub fn iter(&self) -> impl Iterator<Item = (Counter, u64)> {
         let counts = *self;
         Counter::ALL.into_iter().map(move |counter| (counter, counts[counter])).filter(|(_, value)| *value > 0)
@@ -165,7 +164,7 @@ impl Counts {
         self.0.iter_mut().zip(more.0).for_each(|(sum, value)| *sum += value);
     }
 
-    /// Each value from those of the same counter here and there.
+    /// Combines each counter's value in `self` and `other` with `f`.
     pub fn with(&self, other: &Counts, f: impl Fn(u64, u64) -> u64) -> Counts {
         Counter::ALL.into_iter().map(|counter| (counter, f(self[counter], other[counter]))).collect()
     }
@@ -193,7 +192,7 @@ impl FromIterator<(Counter, u64)> for Counts {
     }
 }
 
-/// As they are sent and stored.
+/// Converts to the map in which counters are sent and stored.
 impl From<Counts> for BTreeMap<String, u64> {
     fn from(counts: Counts) -> BTreeMap<String, u64> {
         counts.iter().map(|(counter, value)| (counter.name().to_string(), value)).collect()

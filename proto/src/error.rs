@@ -1,28 +1,28 @@
-//! Error codes that cross processes: what the caller should do, not where it went wrong.
+//! Error codes that cross process boundaries. A code indicates what the caller should do, not where the error occurred.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Stable names; `efctl` turns them into exit codes.
+/// The category of an error. The names are stable; `efctl` maps them to exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Code {
     /// The request is wrong; sending it again will not help.
     Invalid,
     NotFound,
-    /// Somebody else has it, or it is already there.
+    /// The resource is in use, or already exists.
     Conflict,
     NotLeader,
-    /// The caller is not known, or may not do this.
+    /// The caller is not authenticated, or not authorized.
     Denied,
     /// Try again later.
     Unavailable,
-    /// Stored data does not read back.
+    /// Stored data cannot be read back.
     Corrupt,
-    /// A bug of ours.
+    /// A bug in EdgeFlow.
     Internal,
 }
 
-/// An error as it crosses a process: a code and one message for a person.
+/// An error that can cross process boundaries: a code and a human-readable message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error("{message}")]
 pub struct Error {
@@ -39,11 +39,11 @@ impl Error {
         Error::new(Code::Invalid, message)
     }
 
-    /// `what` is a part that this program was compiled without.
+    /// The error for a feature `what` that this binary was compiled without.
     pub fn not_built(what: &str) -> Error {
         if cfg!(feature = "lean") {
             return Error::invalid(format!(
-                "{what} is not in this program's runtime; `efctl build --runtime full` has it"
+                "{what} is not in this binary's runtime; `efctl build --runtime full` has it"
             ));
         }
         Error::invalid(format!("{what} is not in this small build of EdgeFlow; `make build` makes the full one"))
@@ -69,7 +69,7 @@ impl fmt::Display for Code {
     }
 }
 
-/// An error with what caused it: the outermost of tonic's says "transport error" alone.
+/// Formats an error with its chain of causes. The outermost tonic error alone is only "transport error".
 pub fn causes(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

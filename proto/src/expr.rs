@@ -7,8 +7,8 @@ use crate::schema::{DataType, Schema};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// How deep an expression may nest: a chain of 256 `OR`s. Whoever walks a tree does so by recursion, and a worker's
-/// threads have 2 MiB of stack.
+/// Maximum nesting depth of an expression, such as a chain of 256 `OR`s. Trees are traversed recursively, and a
+/// worker's threads have 2 MiB of stack.
 pub const DEPTH_MAX: usize = 256;
 
 /// An expression over the columns of one input.
@@ -111,7 +111,7 @@ pub enum BinaryOp {
 pub enum Scalar {
     Null,
     Boolean(bool),
-    /// Int8 to Int64, Date, Time, Timestamp and TimestampLtz: the type says which.
+    /// Int8 to Int64, Date, Time, Timestamp or TimestampLtz, depending on the expression's type.
     Int(i64),
     Float(f64),
     Decimal(i128),
@@ -122,7 +122,7 @@ pub enum Scalar {
         days: i32,
         nanos: i64,
     },
-    /// ROW in field order, ARRAY in order.
+    /// The fields of a ROW, or the items of an ARRAY, in order.
     List(Vec<Scalar>),
 }
 
@@ -166,7 +166,7 @@ impl Expr {
         if self.ty == ty { self } else { Expr { kind: ExprKind::Cast { input: Box::new(self), safe: false }, ty } }
     }
 
-    /// The expressions directly below this one.
+    /// The direct children of this expression.
     pub fn children(&self) -> Vec<&Expr> {
         match &self.kind {
             ExprKind::Column(_) | ExprKind::Literal(_) => vec![],
@@ -181,7 +181,7 @@ impl Expr {
         }
     }
 
-    /// The same, to be changed.
+    /// Mutable references to the direct children.
     pub fn children_mut(&mut self) -> Vec<&mut Expr> {
         match &mut self.kind {
             ExprKind::Column(_) | ExprKind::Literal(_) => vec![],
@@ -206,7 +206,7 @@ impl Expr {
         }
     }
 
-    /// The same tree with every column index sent through `to`.
+    /// Returns the tree with every column index mapped by `to`.
     pub fn map_columns(mut self, to: &dyn Fn(usize) -> usize) -> Expr {
         fn walk(expr: &mut Expr, to: &dyn Fn(usize) -> usize) {
             if let ExprKind::Column(index) = &mut expr.kind {
@@ -235,12 +235,12 @@ impl Expr {
         self
     }
 
-    /// Nodes from the root to the farthest leaf.
+    /// Number of nodes on the path from the root to the deepest leaf.
     pub fn depth(&self) -> usize {
         1 + self.children().into_iter().map(Expr::depth).max().unwrap_or(0)
     }
 
-    /// Checks that every column exists in `input`, and every field in its row, with the type that the tree says.
+    /// Checks that every column exists in `input` and every field in its row, with the type that the tree declares.
     pub fn validate(&self, input: &Schema) -> Result<(), String> {
         let found = match &self.kind {
             ExprKind::Column(index) => {
@@ -388,12 +388,12 @@ impl fmt::Display for Scalar {
 
 const NANOS_A_DAY: i128 = 86_400_000_000_000;
 
-/// An interval of months in the largest unit that divides it.
+/// Formats a year-month interval in the largest unit that divides it.
 fn year_month(months: i32) -> String {
     if months % 12 == 0 { format!("INTERVAL '{}' YEAR", months / 12) } else { format!("INTERVAL '{months}' MONTH") }
 }
 
-/// The same for days and less; a fraction only of seconds.
+/// Formats a day-time interval in the largest unit that divides it. Only seconds may have a fraction.
 fn day_time(nanos: i128) -> String {
     let units = [(NANOS_A_DAY, "DAY"), (NANOS_A_DAY / 24, "HOUR"), (NANOS_A_DAY / 1_440, "MINUTE")];
     match units.iter().find(|(size, _)| nanos != 0 && nanos % size == 0) {
@@ -405,7 +405,7 @@ fn day_time(nanos: i128) -> String {
     }
 }
 
-/// `value` / 10^`scale`, exactly.
+/// Formats `value` / 10^`scale` exactly.
 fn fraction(value: i128, scale: usize) -> String {
     let sign = if value < 0 { "-" } else { "" };
     let digits = format!("{:0>width$}", value.unsigned_abs(), width = scale + 1);

@@ -1,8 +1,8 @@
-//! Features of EdgeFlow's own code that a runtime for small programs may leave out.
+//! Features of EdgeFlow's own code that the runtime of a small standalone binary may omit.
 //!
-//! All builds have all of them, but one with the cargo feature `lean`: it has those that are named. Each feature is
-//! entered behind a constant condition, and the linker drops what no condition reaches. So its code is compiled and linted in
-//! every build.
+//! Every build has all of them, except a build with the cargo feature `lean`, which has only those that are enabled
+//! explicitly. Each feature is guarded by a constant condition, and the linker drops unreachable code. So its code is
+//! compiled and linted in every build.
 
 use crate::error::Error;
 
@@ -48,7 +48,7 @@ features! {
     Patterns "patterns" "MATCH_RECOGNIZE";
     Protobuf "protobuf" "the format Protobuf";
     Ranks "ranks" "OVER, Top-N and deduplication";
-    Readings "readings" "figures from readings, RESAMPLE and the functions of bits";
+    Readings "readings" "time-series aggregates, RESAMPLE and the bit functions";
     Site "site" "bridges and the link to a parent";
     Tls "tls" "TLS to MQTT brokers";
     Trees "trees" "models";
@@ -59,7 +59,7 @@ impl Feature {
     pub fn missing(self) -> Error {
         let (what, feature) = (self.what(), self.name());
         Error::invalid(format!(
-            "this program's runtime lacks {what}; build the program again with `efctl build --with {feature}`"
+            "this binary's runtime lacks {what}; build the binary again with `efctl build --with {feature}`"
         ))
     }
 }

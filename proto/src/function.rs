@@ -1,5 +1,5 @@
-//! Scalar functions that the worker's core implements itself: Flink's names that DataFusion's library does not have, or has with
-//! another meaning. [`table`] has all that is known of them. Everything else in `ExprKind::Call` is a function of DataFusion's
+//! Scalar functions that the worker's core implements itself: Flink functions that DataFusion's library lacks, or
+//! defines differently. [`table`] declares them. Any other name in `ExprKind::Call` is a function of DataFusion's
 //! library.
 
 pub mod decimal;
@@ -9,48 +9,49 @@ pub mod pattern;
 
 use crate::schema::DataType;
 
-/// What the row of a function says besides types.
+/// Flags that a function's table row may have, in addition to its types.
 pub mod marks {
-    /// The function is never computed while a query is planned, and never moved below a filter.
+    /// The function is never constant-folded during planning, and never pushed below a filter.
     pub const VOLATILE: u32 = 1;
-    /// The name came to the language when people could have given it to functions of their own. Theirs go before it.
+    /// The name was added in a later version, when users could already have given it to their own functions. Theirs
+    /// take precedence.
     pub const LATER: u32 = 1 << 1;
-    /// The planner makes the call: the name stands in messages, but cannot be called.
+    /// Only the planner generates the call. The name appears in messages, but queries cannot call it.
     pub const INNER: u32 = 1 << 2;
-    /// The result is a STRING with a JSON text, which stands as it is in another one.
+    /// The result is a STRING containing JSON, which is embedded in other JSON without quoting.
     pub const JSON_TEXT: u32 = 1 << 3;
-    /// The result is a VARIANT in Flink, and a STRING with a JSON text here.
+    /// The result is a VARIANT in Flink, and a STRING containing JSON here.
     pub const VARIANT: u32 = 1 << 4 | JSON_TEXT;
     /// The result is a BITMAP in Flink, and BYTES here.
     pub const BITMAP: u32 = 1 << 5;
-    /// The result of the aggregate does not depend on how often a value comes: DISTINCT changes nothing.
+    /// The aggregate is insensitive to duplicates, so DISTINCT has no effect.
     pub const ONCE: u32 = 1 << 6;
-    /// The result of the aggregate shows none of its values, if there are many.
+    /// The aggregate's result over many rows reveals none of the individual values.
     pub const BLENDED: u32 = 1 << 7;
 }
 
-/// The row of a function.
+/// A row of the function table: names, signature and flags of one function.
 struct Row {
     stored: &'static str,
     sql: &'static [&'static str],
     family: Family,
     takes: &'static str,
     kinds: &'static [u32],
-    /// The type of the result for arguments of these kinds. None: they do not fit together.
+    /// Returns the result type for these argument types, or `None` if they are incompatible.
     gives: fn(&[DataType]) -> Option<DataType>,
     marks: u32,
 }
 
-/// Makes the enums and the rows of [`table`].
+/// Generates the enums and the rows of [`table`].
 macro_rules! functions {
     ($($family:ident {
         $($id:ident $stored:literal [$($sql:literal),*] $takes:tt [$($kind:expr),*] $arrow:tt $gives:expr $(, $marks:expr)?;)*
     })*) => {
-        /// A core function.
+        /// A scalar function that the worker's core implements itself.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum Builtin { $($($id,)*)* }
 
-        /// The file with a function's kernel.
+        /// A group of functions whose kernels are in the same file.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Family { $($family,)* }
 
@@ -76,14 +77,14 @@ mod table;
 pub use table::{Builtin, Family};
 
 impl Builtin {
-    /// What all their names start with, and none of DataFusion's.
+    /// The prefix of all built-in function names. No DataFusion function has it.
     pub const PREFIX: &'static str = "ef_";
 
     fn row(self) -> &'static Row {
         &table::ROWS[self as usize]
     }
 
-    /// Its name in `ExprKind::Call`.
+    /// The function's name in `ExprKind::Call`.
     pub fn name(self) -> &'static str {
         self.row().stored
     }
@@ -92,7 +93,7 @@ impl Builtin {
         Builtin::ALL.iter().copied().find(|function| function.name() == name)
     }
 
-    /// The names by which queries call it.
+    /// The names by which queries call the function.
     pub fn sql_names(self) -> &'static [&'static str] {
         if self.is(marks::INNER) { &[] } else { self.row().sql }
     }
@@ -101,7 +102,7 @@ impl Builtin {
         Builtin::ALL.iter().copied().find(|function| function.sql_names().contains(&name))
     }
 
-    /// The name by which users know it.
+    /// The name that is shown to users.
     pub fn shown(self) -> String {
         let of_stored = || self.name()[Builtin::PREFIX.len()..].to_uppercase();
         self.row().sql.first().map_or_else(of_stored, |name| name.to_string())
@@ -111,12 +112,12 @@ impl Builtin {
         self.row().family
     }
 
-    /// Whether its row has all of these [`marks`].
+    /// Whether the function has all of these [`marks`].
     pub fn is(self, marks: u32) -> bool {
         self.row().marks & marks == marks
     }
 
-    /// What the argument at this place may be. 0: there is none.
+    /// The accepted kinds of the argument at this position. 0 if there is no such argument.
     pub fn kind(self, place: usize) -> u32 {
         let kinds = self.row().kinds;
         let repeated = self.repeated();
@@ -127,12 +128,12 @@ impl Builtin {
         }
     }
 
-    /// How many arguments repeat together.
+    /// Number of arguments in the repeating group.
     fn repeated(self) -> usize {
         self.row().kinds.iter().filter(|kind| **kind & kinds::MANY != 0).count()
     }
 
-    /// The result type for these argument types; Err says what would be accepted.
+    /// Returns the result type for these argument types. The error describes the accepted arguments.
     pub fn result(self, args: &[DataType]) -> Result<DataType, String> {
         let row = self.row();
         let needed = row.kinds.iter().filter(|kind| **kind & (kinds::OPT | kinds::MANY) == 0).count();
@@ -156,7 +157,7 @@ impl Builtin {
         })
     }
 
-    /// The type that a bare NULL has as the argument at this place, where the result has the type `ty`.
+    /// The type of an untyped NULL argument at this position, given the result type `ty`.
     pub fn null_type(self, place: usize, args: &[DataType], ty: &DataType) -> DataType {
         let kind = self.kind(place);
         let is = |kinds: u32| kind & kinds != 0;

@@ -1,14 +1,14 @@
-//! Names of things: jobs, operators, subtasks, epochs. Newtypes, so that an epoch is never passed for an index.
+//! Identifiers of jobs, operators, subtasks and epochs. They are newtypes, so that an epoch is never passed as an index.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// One submitted job. Chosen by whoever submits (a uuid in a cluster, the state directory's id in `efctl run`).
+/// The id of a submitted job, chosen by the submitter (a UUID in a cluster, the state directory's id in `efctl run`).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct JobId(pub String);
 
-/// A stable hash of the operator's shape and its place in the graph, so that a savepoint finds its operators again
-/// in a new version of the job.
+/// A stable hash of the operator's definition and its position in the graph, so that a savepoint finds its operators
+/// again in a new revision of the job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct OperatorId(pub u64);
 
@@ -23,11 +23,12 @@ pub struct SubtaskId {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Epoch(pub u64);
 
-/// Counts the deployments of a job. Object paths carry it, so that a deposed writer's files are never taken for ours.
+/// The sequence number of a job's deployment. Object paths include it, so that a fenced writer's files are never
+/// mistaken for current ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Incarnation(pub u64);
 
-/// One worker, as its operator named it; unique in a cluster.
+/// The user-assigned name of a worker, unique in a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct WorkerId(pub String);
 
@@ -37,15 +38,15 @@ pub struct DeploymentId {
     pub job: JobId,
     /// In `0..Tasks::regions` of the job's plan.
     pub region: u32,
-    /// Counts over all regions of the job: no two deployments share one.
+    /// Counted across all regions of the job, so it is unique per deployment.
     pub incarnation: Incarnation,
 }
 
 impl JobId {
-    /// The beginning of the ids of previews. The id of no other job has a dot there.
+    /// The id prefix of preview jobs. No other job id has a dot at this position.
     pub const PREVIEW: &str = "preview.";
 
-    /// Whether the job only shows the first rows of a text: it writes nothing, and ends by itself.
+    /// Whether the job is a preview, which shows the first result rows of some SQL, writes nothing and ends by itself.
     pub fn is_preview(&self) -> bool {
         self.0.strip_prefix(JobId::PREVIEW).is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_hexdigit()))
     }

@@ -1,8 +1,8 @@
-//! A job's `SET` options as the runtime reads them: text in the plan, checked and typed here. The planner checks a file
-//! with the same code that later runs the job, so what it accepts is what happens.
+//! Parses and checks a job's `SET` options, which the plan holds as strings. The planner validates a file with the same
+//! code that the runtime uses, so both agree.
 //!
-//! Flink's names, values and defaults where Flink has the option. The options of planning itself (`parallelism.default`,
-//! `table.exec.…`) are the planner's.
+//! Names, values and defaults are Flink's where Flink has the option. Options that only affect planning
+//! (`parallelism.default`, `table.exec.…`) are read by the planner.
 
 mod restart;
 #[cfg(test)]
@@ -19,7 +19,7 @@ const TIMEOUT: &str = "execution.checkpointing.timeout";
 const MIN_PAUSE: &str = "execution.checkpointing.min-pause";
 pub const TOLERABLE: &str = "execution.checkpointing.tolerable-failed-checkpoints";
 pub const RETAINED: &str = "execution.checkpointing.num-retained";
-/// The name in Flink 1.
+/// The option's name in Flink 1.x.
 pub const RETAINED_BEFORE: &str = "state.checkpoints.num-retained";
 const CONCURRENT: &str = "execution.checkpointing.max-concurrent-checkpoints";
 const MODE: &str = "execution.checkpointing.mode";
@@ -55,8 +55,8 @@ pub const KEYS: &[&str] = &[
 
 const DURATION: &str = "a duration like '200 ms', '5 s', '10 min', '1 h'";
 
-/// Whether an option of a job that is divided among tiers holds for its top alone: at a site it would end the job for good, or
-/// take its checkpoints off the site.
+/// Whether an option of a job that is divided among tiers applies only to the top tier. At a site it would fail the job
+/// permanently, or move its checkpoints off the site.
 pub fn is_for_the_top(key: &str) -> bool {
     let ends =
         matches!(key, TOLERABLE | restart::TYPE | restart::FIXED_ATTEMPTS | restart::FIXED_DELAY | restart::ATTEMPTS);
@@ -67,7 +67,7 @@ pub fn is_for_the_top(key: &str) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("SET '{key}': found {found}; accepted: {accepted}")]
 pub struct ConfigError {
-    /// For the planner to point at in the file; one that is set there.
+    /// An option that is set in the SQL file, for the planner to point at.
     pub key: String,
     pub found: String,
     pub accepted: String,
@@ -78,12 +78,12 @@ pub struct JobConfig {
     pub checkpoints: CheckpointOptions,
     pub restart: RestartStrategy,
     pub compression: ExchangeCompression,
-    /// `'tier'`: where what no table places runs.
+    /// `'tier'`: the tier of operators whose placement no table determines.
     pub tier: Option<Tier>,
 }
 
 impl JobConfig {
-    /// Options that are not read here are passed over.
+    /// Parses the runtime's options and ignores all others.
     pub fn parse(config: &BTreeMap<String, String>) -> Result<JobConfig, ConfigError> {
         let options = Texts(config);
         Ok(JobConfig {
@@ -97,7 +97,7 @@ impl JobConfig {
     }
 }
 
-/// `execution.checkpointing.…`; None is not set.
+/// The `execution.checkpointing.…` options. `None` means not set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckpointOptions {
     /// 0: no periodic checkpoints.
@@ -106,14 +106,14 @@ pub struct CheckpointOptions {
     pub min_pause_ms: Option<u64>,
     pub tolerable_failures: Option<u32>,
     pub retained: Option<usize>,
-    /// Where the job wants its checkpoints; None: where the cluster keeps them.
+    /// The job's checkpoint directory. `None`: the cluster's default.
     pub dir: Option<String>,
     pub savepoint_dir: Option<String>,
 }
 
 impl CheckpointOptions {
     fn read(options: Texts) -> Result<CheckpointOptions, ConfigError> {
-        const COUNT: &str = "a whole number greater than 0";
+        const COUNT: &str = "an integer greater than 0";
         let count = |text: &str| text.parse().ok().filter(|n: &usize| (1..=u32::MAX as usize).contains(n));
         let (now, before) = (options.read(RETAINED, COUNT, count)?, options.read(RETAINED_BEFORE, COUNT, count)?);
         if let (Some(now), Some(before)) = (now, before)
@@ -136,14 +136,14 @@ impl CheckpointOptions {
                 parse_duration_ms(text).filter(|ms| *ms > 0)
             })?,
             min_pause_ms: options.read(MIN_PAUSE, DURATION, parse_duration_ms)?,
-            tolerable_failures: options.read(TOLERABLE, "a whole number", |text| text.parse().ok())?,
+            tolerable_failures: options.read(TOLERABLE, "an integer", |text| text.parse().ok())?,
             retained: now.or(before),
             dir: location(DIR)?,
             savepoint_dir: location(SAVEPOINT_DIR)?,
         })
     }
 
-    /// What the checkpoint machine runs by. `default_interval_ms`: where the job sets none.
+    /// Builds the checkpoint machine's configuration. `default_interval_ms` applies if the job sets no interval.
     pub fn config(&self, default_interval_ms: Option<u64>) -> Config {
         let default = Config::default();
         Config {
@@ -156,10 +156,10 @@ impl CheckpointOptions {
     }
 }
 
-/// `'exchange.compression'`: of rows between workers.
+/// `'exchange.compression'`: the compression of rows sent between workers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ExchangeCompression {
-    /// The worker decides by where the other end is.
+    /// The worker decides, based on the peer's location.
     #[default]
     Auto,
     None,
@@ -179,12 +179,12 @@ impl ExchangeCompression {
     }
 }
 
-/// The options as text, trimmed where they are read.
+/// The unparsed options. Values are trimmed when they are read.
 #[derive(Clone, Copy)]
 struct Texts<'a>(&'a BTreeMap<String, String>);
 
 impl Texts<'_> {
-    /// One that `parse` understands; `accepted` says what that is. An empty value is never understood.
+    /// Parses an option with `parse`. `accepted` describes the valid values, for the error. An empty value is always invalid.
     fn read<T>(
         self,
         key: &str,

@@ -1,17 +1,17 @@
-//! The state of a job: in the coordinator's log, and as text in the API and in what sites report.
+//! The lifecycle state of a job. It is stored in the coordinator's log, and sent by name in the API and in site reports.
 
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum JobState {
-    /// Waits for workers that it fits on.
+    /// The job waits for workers that can run it.
     Pending,
     Deploying,
     Running,
-    /// Waits to be deployed again after a failure.
+    /// The job waits to be deployed again after a failure.
     Restarting,
-    /// Takes its last checkpoint.
+    /// The job takes its final checkpoint.
     Stopping,
     Finished,
     Cancelled,
@@ -19,7 +19,7 @@ pub enum JobState {
 }
 
 impl JobState {
-    /// The states that a job does not leave.
+    /// The terminal states.
     pub const ENDED: [JobState; 3] = [JobState::Finished, JobState::Cancelled, JobState::Failed];
 
     pub const fn name(self) -> &'static str {
@@ -40,7 +40,7 @@ impl JobState {
     }
 }
 
-/// Whether the state of this name is one that a job does not leave. The API has names that [`JobState`] lacks, such as STOPPED.
+/// Whether the state with this name is terminal. The API has names that [`JobState`] lacks, such as STOPPED.
 pub fn has_ended(name: &str) -> bool {
     JobState::ENDED.iter().any(|state| state.name() == name)
 }

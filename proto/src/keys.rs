@@ -1,9 +1,9 @@
-//! Key hashing, key groups and their ranges. Frozen: state on disk is laid out by these functions, so a golden test
-//! holds their outputs, and no change may move a key to another group.
+//! Key hashing, key groups and their ranges. These functions determine the layout of state on disk, so they are frozen
+//! by a golden test: no change may move a key to another group.
 
 use std::ops::Range;
 
-/// Key groups of a job unless `SET 'pipeline.max-parallelism'` says otherwise.
+/// Default number of key groups, unless `SET 'pipeline.max-parallelism'` overrides it.
 pub const MAX_PARALLELISM_DEFAULT: u16 = 128;
 
 const M1: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -23,7 +23,7 @@ pub const fn hash_u64(value: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// The bits under which equal doubles are equal: -0.0 as 0.0, every NaN as one.
+/// The canonical bits of a double, so that equal values have equal bits: -0.0 becomes 0.0, and all NaNs become the same.
 #[inline(always)]
 pub fn float_bits(value: f64) -> u64 {
     if value == 0.0 {

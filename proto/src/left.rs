@@ -1,23 +1,24 @@
-//! What a new text does to a job's state, in words: people read the same before the change and in the events after it.
+//! Describes the state that a new revision drops or changes. Users see the same wording before the change and in the
+//! events after it.
 
 use crate::checkpoint::Contents;
 use crate::wire::generated::control::StateMapping;
 
-/// Sites named in a line; more are counted.
+/// Maximum number of sites named in a line; the rest are only counted.
 const NAMED_MAX: usize = 3;
 
-/// Sentences in a [`summary`].
+/// Maximum number of sentences in a [`summary`].
 const LINES_MAX: usize = 5;
 
-/// A sentence for each operator whose state does not go on as it is. Both empty: nobody will miss anything.
+/// One sentence for each operator whose state a new revision drops or changes. Both lists are empty if no state is affected.
 #[derive(Debug, Default, PartialEq)]
 pub struct Left {
     pub lost: Vec<String>,
-    /// It goes on, but differs from what the new text would have made of the same rows.
+    /// State that is kept, but differs from what the new revision would have computed from the same rows.
     pub changed: Vec<String>,
 }
 
-/// Operators of one name, here and at sites.
+/// The operators with the same name, locally and at sites.
 #[derive(Default)]
 struct Group<'a> {
     name: &'a str,
@@ -31,7 +32,7 @@ struct Group<'a> {
     away: Vec<&'a str>,
 }
 
-/// `mapping`: of operators here and at sites.
+/// Describes the state loss in `mapping`, which covers local operators and those at sites.
 pub fn left(mapping: &[StateMapping]) -> Left {
     let mut groups: Vec<Group<'_>> = Vec::new();
     for one in mapping {
@@ -63,11 +64,11 @@ pub fn left(mapping: &[StateMapping]) -> Left {
     left
 }
 
-/// All of them in one line, for an event or an error.
+/// Joins the sentences into one line, for an event or an error.
 pub fn summary(mut lines: Vec<String>) -> Option<String> {
     let more = lines.len().saturating_sub(LINES_MAX);
     lines.truncate(LINES_MAX);
-    lines.extend((more > 0).then(|| format!("and so for {more} more")));
+    lines.extend((more > 0).then(|| format!("and {more} more")));
     (!lines.is_empty()).then(|| lines.join("; "))
 }
 
@@ -76,7 +77,7 @@ impl Group<'_> {
         let Group { name, holds, gone, fresh, .. } = self;
         let (of, places) = (format!("{holds} of `{name}`"), self.places());
         let counted = holds.windows.saturating_add(holds.rows);
-        // Some state is one thing.
+        // Uncounted state ("some state") takes a singular verb.
         let count = if counted > 0 { counted } else { holds.keys.max(1) };
         if self.is_lost {
             let is = verb("is", "are", count);
@@ -98,7 +99,7 @@ impl Group<'_> {
         }
     }
 
-    /// ` here and at site `a``; nothing where no site is concerned.
+    /// Formats the locations, such as "here and at site a". Empty if no site is affected.
     fn places(&self) -> String {
         if self.sites.is_empty() {
             return String::new();
@@ -107,8 +108,8 @@ impl Group<'_> {
         let sites = if self.sites.len() == 1 { "site" } else { "sites" };
         let away = match self.away.len() {
             0 => String::new(),
-            1 => format!("; `{}` is away and may have more by now", self.away[0]),
-            count => format!("; {count} of them are away and may have more by now"),
+            1 => format!("; `{}` is offline and may have more by now", self.away[0]),
+            count => format!("; {count} of them are offline and may have more by now"),
         };
         let more = self.sites.len().saturating_sub(NAMED_MAX);
         let named = list(&self.sites[..self.sites.len() - more]);
@@ -121,7 +122,7 @@ fn verb(one: &'static str, many: &'static str, count: u64) -> &'static str {
     if count == 1 { one } else { many }
 }
 
-/// `` `a`, `b` ``
+/// Formats the names in backticks, separated by commas.
 fn list<T: AsRef<str>>(names: &[T]) -> String {
     names.iter().map(|name| format!("`{}`", name.as_ref())).collect::<Vec<_>>().join(", ")
 }
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_is_counted_over_all_places() {
+    fn lost_state_is_summed_over_all_sites() {
         let one = || held("WindowAggregate(x)", 16, 2);
         let cases = [
             (vec![held("W", 34, 3)], "34 open windows of 3 keys of `W` are lost"),
@@ -167,14 +168,14 @@ mod tests {
     }
 
     #[test]
-    fn state_that_an_older_worker_has_not_counted_is_told_as_such() {
+    fn state_not_counted_by_an_older_worker_is_reported_as_such() {
         let holds = Contents { at_least: true, ..Contents::default() };
         let old = StateMapping { holds: Some((&holds).into()), ..held("W", 0, 0) };
         assert_eq!(left(&[old]).lost, ["some state of `W` is lost, which an older version has not counted"]);
     }
 
     #[test]
-    fn operators_that_go_on_say_what_they_lack() {
+    fn changed_operators_report_what_they_lack() {
         let goes_on = |gone: &[&str], fresh: &[&str], refiltered| StateMapping {
             new_parallelism: 1,
             gone: gone.iter().map(|name| name.to_string()).collect(),

@@ -1,7 +1,7 @@
-//! What two EdgeFlow processes must agree on: ids, types, typed expressions, connector options, the operator
-//! graph, key groups, the checkpoint manifest, a job's options and the pure checkpoint machine.
+//! Definitions that two EdgeFlow processes must agree on: ids, types, typed expressions, connector options, the
+//! operator graph, key groups, the checkpoint manifest, a job's options and the checkpoint state machine.
 //!
-//! Nothing here reads a clock, a file or the network. Every type that crosses a process has its protobuf
+//! Nothing here reads a clock, a file or the network. Every type that crosses a process boundary has its protobuf
 //! conversion in `wire`, and a round-trip test.
 
 pub mod backlog;

@@ -1,5 +1,5 @@
-//! Rows that reach no result, as counters tell: late ones, bad ones, those without a time. Who shows a running job says so
-//! once where they are more than a twentieth of a source's rows, with what the first of them was.
+//! Builds notices from the counters of rows that contribute to no result: late rows, bad rows and rows without a time.
+//! A notice is shown once if they exceed 5 % of a source's rows, with details of the first such row.
 
 use crate::counters::Counter;
 use crate::ids::OperatorId;
@@ -8,23 +8,23 @@ use crate::rpc::SubtaskLoad;
 use chrono::DateTime;
 use std::collections::BTreeSet;
 
-/// One in so many.
+/// A notice is due if more than one in this many rows is affected.
 const SHARE: u64 = 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
-    /// The same for the same kind of rows of the same table; `message` begins with it.
+    /// Identifies the kind of loss and the table. `message` begins with it.
     pub key: String,
     pub message: String,
 }
 
-/// Milliseconds since the epoch for people: `2026-03-14 06:59:00`, in UTC.
+/// Formats milliseconds since 1970 in UTC: `2026-03-14 06:59:00`.
 pub fn shown(millis: i64) -> String {
     let time = DateTime::from_timestamp_millis(millis);
     time.map_or_else(|| format!("{millis} ms"), |time| time.format("%Y-%m-%d %H:%M:%S%.f").to_string())
 }
 
-/// What is to be said of a job with these counters. Sources with fewer rows than `rows_min` say nothing yet.
+/// Returns the notices for a job with these counters. Sources with fewer than `rows_min` rows produce none yet.
 pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<Notice> {
     let mut notices = Vec::new();
     for op in &plan.operators {
@@ -38,7 +38,8 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<Notice
             .map(|load| load.counts[Counter::RowsIn] + load.counts[Counter::BadRows])
             .sum();
         let dropped = mine.iter().filter_map(|load| load.backlog).map(|backlog| backlog.dropped_rows).sum();
-        let no_room = " were deleted before they were sent, because there was no room; 'offline.max-size' sets it";
+        let no_room =
+            " were deleted before they were sent, because the buffer was full; 'offline.max-size' sets its size";
         let gone = " were gone before they could be read";
         for (what, count, why) in [("dropped rows", dropped, no_room), ("lost rows", sum(Counter::LostRows), gone)] {
             if count > 0 {
@@ -47,7 +48,7 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<Notice
                 notices.push(Notice { key, message });
             }
         }
-        // A source of partial results stands for rows of which the number is not known.
+        // For a source of partial results, the number of underlying rows is unknown.
         let is_global = matches!(&op.kind, OperatorKind::WindowAggregate(window) if window.phase == Phase::Global);
         let merges = is_global && plan.inputs_of(op.id).any(|edge| sources.iter().any(|(id, _)| *id == edge.from));
         let mut notice = |what: &str, count: u64, rest: String| {
@@ -72,13 +73,13 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<Notice
         let late = match (&op.kind, first_late) {
             (kind, first) if is_in_order || matches!(kind, OperatorKind::Join(_) | OperatorKind::TemporalJoin(_)) => {
                 let first = first.map_or_else(String::new, |(time, reached)| {
-                    format!("; the first was of {time}, and event time was at {reached}")
+                    format!("; the first had the time {time}, and event time was at {reached}")
                 });
                 let (what, helps) = match is_in_order {
-                    true => ("newer ones had left", "keeps such rows"),
-                    false => ("rows that they would have met may have left", "avoids that"),
+                    true => ("newer ones had been emitted", "keeps such rows"),
+                    false => ("rows that they would have matched may have been emitted", "avoids that"),
                 };
-                format!(" came when {what} ({}){first}; a greater delay in WATERMARK FOR {helps}", op.name)
+                format!(" arrived after {what} ({}){first}; a greater delay in WATERMARK FOR {helps}", op.name)
             }
             (_, Some((end, reached))) => format!(
                 " are in no window ({}); the last window of the first had ended at {end}, and event time was at {reached}",
@@ -117,7 +118,7 @@ mod tests {
     use crate::rpc::{Backlog, LateRow};
     use crate::testing;
 
-    /// Two sources into one window, and one of them into another.
+    /// Two sources feed one window, and one of them also feeds a second window.
     fn plan() -> Plan {
         let source = |table| testing::source(table, SourceConnector::Nexmark(testing::nexmark()), None);
         let window = || testing::window(Time::Event { column: 0 });
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_come_too_late_for_their_place_are_told_with_what_helps() {
+    fn late_rows_of_ordered_operators_are_reported_with_a_remedy() {
         let mut plan = plan();
         let (time, keys) = (Time::Event { column: 0 }, vec![]);
         let sort = Over { keys, time, calls: vec![], ttl_ms: None, ties: vec![], sorts: false };
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_a_site_had_no_room_for_are_told_however_few_at_both_ends() {
+    fn rows_dropped_at_a_full_site_are_always_reported_at_both_ends() {
         let above = said(&[load(1, 1000).with(Counter::LostRows, 3)], 100);
         assert!(above.len() == 1 && above[0].starts_with("lost rows of table `a`: 3 were gone"), "{above:?}");
         let backlog = Some(Backlog { dropped_rows: 7, ..Backlog::default() });
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_rows_come_with_the_first() {
+    fn bad_row_notice_includes_the_first_row() {
         let first_bad = Some("in.csv:7: `x` is no INT".into());
         let bad = SubtaskLoad { first_bad, ..load(1, 90).with(Counter::BadRows, 10) };
         assert_eq!(said(&[bad], 0), ["bad rows of table `a`: 10 of 100; the first: in.csv:7: `x` is no INT"]);

@@ -1,25 +1,25 @@
 //! Which versions of the registry's models a job scores with.
 //!
 //! A plan has a [`Reference`] to each model. The leader resolves them to an [`Assignment`], whose number is its generation. Each
-//! barrier carries the generation of the rows behind it, and the manifest of its checkpoint has the whole assignment.
+//! barrier carries the generation of the rows after it, and the manifest of its checkpoint has the whole assignment.
 
 use crate::keys::{combine, hash_u64};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The alias that a reference means unless it names another. Rollouts move it.
+/// The default alias of a reference. Rollouts move it.
 pub const CHAMPION: &str = "champion";
 
 /// Keys and sites are divided into this many buckets; a share is a number of them.
 pub const BUCKETS: u32 = 10_000;
 
-/// The start of an operator's blob that has only counts for guards. A job may lose these without a question to the user.
+/// The prefix of an operator's blob that holds only guard counts. A job may drop these without asking the user.
 pub const TALLIES: &[u8] = b"EFTALLY1";
 
 /// Option of a plan that `efctl run --registry` sets: the directory or URL of the registry.
 pub const REGISTRY: &str = "job.registry";
 
-/// The directory in a site's state that has the mirror of its parent's registry.
+/// The subdirectory of a site's state that holds the mirror of its parent's registry.
 pub const ABOVE: &str = "above";
 
 const NAME_BYTES_MAX: usize = 100;
@@ -35,16 +35,16 @@ pub struct Reference {
     pub optional: bool,
 }
 
-/// The versions of all references of a job.
+/// The model versions that all references of a job resolve to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
-    /// From 1. 0: the job has no references.
+    /// Starts at 1. 0: the job has no references.
     pub generation: u32,
     /// In the order of `Plan::references`.
     pub models: Vec<Served>,
 }
 
-/// The versions of one reference.
+/// The champion and candidate versions that one model reference resolves to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Served {
     /// The reference as text.
@@ -52,20 +52,20 @@ pub struct Served {
     /// None: the model has no version yet.
     pub champion: Option<Pinned>,
     pub candidate: Option<Pinned>,
-    /// The buckets whose keys the candidate scores. 0: it scores all rows in the shadow of the champion.
+    /// Number of buckets whose keys the candidate scores. 0: shadow mode, it scores all rows alongside the champion.
     pub share: u32,
-    /// The id of the rollout under way, also where its candidate is not used. 0: none.
+    /// The id of the rollout in progress, even if its candidate is not used here. 0: none.
     pub rollout: u32,
 }
 
-/// A version, and the address of its file.
+/// A model version's number and the digest of its file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pinned {
     pub number: u32,
     pub sha256: String,
 }
 
-/// Refuses a name of a model or an alias that could not be a name in a path. `what`: it is, for the message.
+/// Rejects a model or alias name that is not safe in a path. `what` is the kind of name, for the message.
 pub fn check_name(what: &str, name: &str) -> Result<(), String> {
     let is_accepted = name.starts_with(|c: char| c.is_ascii_alphabetic())
         && name.len() <= NAME_BYTES_MAX
@@ -80,13 +80,14 @@ pub fn check_name(what: &str, name: &str) -> Result<(), String> {
     ))
 }
 
-/// The bucket of a key's or a site's hash in a rollout. Each rollout has other buckets, so that two do not meet the same keys.
+/// The bucket of a key's or a site's hash in a rollout. Buckets differ per rollout, so that two rollouts do not affect
+/// the same keys.
 pub const fn bucket(rollout: u32, hash: u64) -> u32 {
     (hash_u64(combine(hash_u64(rollout as u64), hash)) % BUCKETS as u64) as u32
 }
 
 impl Reference {
-    /// Reads what `Display` writes.
+    /// Parses the format that `Display` writes.
     pub fn parse(text: &str) -> Option<Reference> {
         let (model, alias, version) = match text.split_once('@') {
             Some((model, alias)) => (model, check_name("alias", alias).ok().map(|()| alias)?, 0),
@@ -97,7 +98,7 @@ impl Reference {
     }
 }
 
-/// `failure@champion`, or `failure$3`.
+/// Formats as `failure@champion` or `failure$3`.
 impl fmt::Display for Reference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.version {
@@ -113,7 +114,7 @@ impl Assignment {
         self.models.iter().find(|served| served.reference == reference)
     }
 
-    /// Whether it has versions for exactly these references.
+    /// Whether the assignment has versions for exactly these references.
     pub fn fits(&self, references: &[Reference]) -> bool {
         self.models.len() == references.len() && references.iter().all(|reference| self.of(reference).is_some())
     }
@@ -140,7 +141,7 @@ impl fmt::Display for Assignment {
     }
 }
 
-/// `in the shadow`, or `for 10% of the keys`.
+/// Formats a share as `in the shadow` or `for 10% of the keys`.
 pub fn shown_share(share: u32) -> String {
     match (share, share % 100) {
         (0, _) => "in the shadow".into(),

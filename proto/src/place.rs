@@ -1,11 +1,11 @@
-//! Where work may run: tiers, sites, and the selector that a table names its sites by.
+//! Placement constraints: tiers, sites, and the selector by which a table chooses its sites.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
-/// The levels of a fleet, from below.
+/// A level of the device-to-cloud hierarchy, lowest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Tier {
@@ -27,7 +27,7 @@ impl Tier {
         }
     }
 
-    /// The tier of this name, in any case.
+    /// Parses a tier's name, ignoring case.
     pub fn parse(name: &str) -> Option<Tier> {
         Tier::ALL.into_iter().find(|tier| tier.name().eq_ignore_ascii_case(name.trim()))
     }
@@ -39,12 +39,12 @@ impl fmt::Display for Tier {
     }
 }
 
-/// `--tier`.
+/// Parses the value of `--tier`.
 pub fn tier(text: &str) -> Result<Tier, String> {
     Tier::parse(text).ok_or_else(|| "device, gateway, regional and cloud are accepted".into())
 }
 
-/// `--label`.
+/// Parses the value of `--label`.
 pub fn label(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() && !value.is_empty() => Ok((key.to_string(), value.to_string())),
@@ -52,10 +52,10 @@ pub fn label(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// The variable of the environment with labels.
+/// The environment variable that holds labels.
 pub const LABELS: &str = "EDGEFLOW_LABELS";
 
-/// The labels of a place: those of `--label-file`, of [`LABELS`], and of `--label`. Of equal ones the later counts.
+/// Merges the labels of `--label-file`, [`LABELS`] and `--label`. For equal keys, the later one wins.
 pub fn labels(
     file: Option<(&Path, std::io::Result<String>)>,
     variable: Option<&str>,
@@ -69,7 +69,7 @@ pub fn labels(
             labels.extend([label(line.trim()).map_err(|error| wrong(format!("line {number}: {error}")))?]);
         }
     }
-    // A file of a service's environment has one line for it.
+    // Also split at `;`, because a service's environment file has only one line per variable.
     for text in variable.unwrap_or_default().split([';', '\n']).filter(|text| says_something(text)) {
         labels.extend([label(text.trim()).map_err(|error| format!("{LABELS}: {error}"))?]);
     }
@@ -83,7 +83,7 @@ fn says_something(line: &str) -> bool {
 
 const SITE_CHARS_MAX: usize = 200;
 
-/// Refuses what cannot be the name of a site below another coordinator.
+/// Rejects an invalid name for a child site.
 pub fn check_site(name: &str) -> Result<(), String> {
     let part = |part: &str| !part.is_empty() && part.trim() == part && !part.contains(char::is_control);
     if name.chars().count() <= SITE_CHARS_MAX && name.split('/').all(part) {
@@ -91,17 +91,17 @@ pub fn check_site(name: &str) -> Result<(), String> {
     }
     let shown: String = name.chars().take(SITE_CHARS_MAX).collect();
     Err(format!(
-        "{shown:?} is no name of a site; `plant-a` and `plant-a/line-3` are: at most {SITE_CHARS_MAX} characters, in parts \
-         separated by `/`"
+        "{shown:?} is not a site name like `plant-a` or `plant-a/line-3`: at most {SITE_CHARS_MAX} \
+         characters, in parts separated by `/`"
     ))
 }
 
-/// Whether it is this site, or below it.
+/// Whether `name` is `site` or one of its descendants.
 pub fn is_within(name: &str, site: &str) -> bool {
     name.strip_prefix(site).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Which workers an operator may run on. The default is: on any.
+/// Restricts the workers that an operator may run on. The default allows all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Constraint {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -131,8 +131,8 @@ impl fmt::Display for Constraint {
     }
 }
 
-/// `plant=a,line=*`: each label has a value that its pattern fits; `site` stands for the worker's site. `*` fits any
-/// run of characters.
+/// Selects sites by labels, as in `plant=a,line=*`: each label's value must match its pattern. `site` stands for the
+/// worker's site, and `*` matches any sequence of characters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Selector(pub Vec<(String, String)>);
@@ -152,7 +152,7 @@ impl Selector {
         Ok(Selector(terms))
     }
 
-    /// It names no label, so every site fits.
+    /// Whether the selector has no labels, and so matches every site.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -192,7 +192,7 @@ pub fn fits(pattern: &str, text: &str) -> bool {
     let Some(mut text) = text.strip_prefix(head) else { return false };
     let parts: Vec<&str> = rest.split('*').collect();
     let (last, middle) = parts.split_last().expect("split gives at least one part");
-    // The leftmost place for each part leaves the most room for those that follow.
+    // The leftmost match of each part leaves the most text for the following parts.
     for part in middle {
         let Some(at) = text.find(part) else { return false };
         text = &text[at + part.len()..];

@@ -1,7 +1,7 @@
-//! The operator graph: what the planner makes, the scheduler places and a worker runs.
+//! The operator graph, which the planner builds, the scheduler places and workers run.
 //!
-//! A [`Plan`] that passes [`Plan::validate`] can be deployed: edges match schemas, every column exists with its
-//! type, changelogs reach only operators that take them, keyed operators get keyed exchanges, there is no cycle.
+//! A [`Plan`] that passes [`Plan::validate`] can be deployed: edges match schemas, every column exists with its type,
+//! changelogs reach only operators that accept them, keyed operators get keyed exchanges, and there is no cycle.
 
 use crate::connector::{Given, SinkConnector, SourceConnector};
 use crate::expr::Expr;
@@ -69,11 +69,11 @@ pub use window_aggregate::{Phase, WindowAggregate};
 pub use window_assign::WindowAssign;
 pub use window_join::WindowJoin;
 
-/// Option of a plan that a leader sets when it sends the text of a job that has no checkpoint of this text yet: each sink starts
-/// only when its server answers.
+/// Plan option that the leader sets when it deploys a revision that has no checkpoint yet: each sink starts only once
+/// its server responds.
 pub const ON_TRIAL: &str = "job.on-trial";
 
-/// One job.
+/// The operator graph and configuration of one job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
     pub name: String,
@@ -84,17 +84,17 @@ pub struct Plan {
     /// The job's `SET` options that the runtime reads (`state.backend`, `execution.checkpointing.interval`, …),
     /// as checked text.
     pub config: BTreeMap<String, String>,
-    /// Functions of one's own, by the digest of their WebAssembly module ([`crate::function::module`]).
+    /// WebAssembly modules of user-defined functions, by digest ([`crate::function::module`]).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub modules: BTreeMap<String, Vec<u8>>,
-    /// Sources, sinks and lookups whose connector is not complete before the worker has filled in what its options name.
+    /// Sources, sinks and lookups whose options reference labels or secrets that the worker must fill in.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub given: Vec<Given>,
-    /// Operators that go on with state of a text before this one, until this one has completed a checkpoint.
+    /// Operators that inherit state from the previous revision. Only set until this revision has completed a checkpoint.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub heirs: Vec<Heir>,
-    /// What earlier editions of the planner have made of the same text, the newer first, where that may be something else: state
-    /// that is older goes on in them. Neither sent nor stored.
+    /// The plans that earlier planner editions produce for the same SQL, where they may differ, newest first. Older
+    /// state is restored into them. Neither sent nor stored.
     #[serde(skip)]
     pub earlier: Vec<Plan>,
 }
@@ -102,13 +102,13 @@ pub struct Plan {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Operator {
     pub id: OperatorId,
-    /// For people: `Source(bid)`, `WindowAggregate(TUMBLE 10 s by auction)`.
+    /// The display name: `Source(bid)`, `WindowAggregate(TUMBLE 10 s by auction)`.
     pub name: String,
     pub kind: OperatorKind,
     pub parallelism: u32,
     /// Columns of the main output. For a changelog output, `_op` is its last column.
     pub schema: Schema,
-    /// Where it may run.
+    /// Where the operator may run.
     #[serde(default, skip_serializing_if = "Constraint::is_any")]
     pub constraint: Constraint,
 }
@@ -135,22 +135,22 @@ pub enum Output {
     Errors,
 }
 
-/// How rows find a subtask of the consumer.
+/// How an edge distributes rows among the downstream subtasks.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Exchange {
-    /// Subtask i to subtask i; same parallelism; fused into one task when nothing else is in the way.
+    /// Subtask i to subtask i, at equal parallelism. The operators are chained into one task if possible.
     Forward,
     /// By key group of the hash of these columns.
     Hash(Vec<usize>),
     /// Round robin by batch.
     Rebalance,
-    /// All to subtask 0.
+    /// All rows to subtask 0.
     Gather,
-    /// All to every subtask.
+    /// All rows to every subtask.
     Broadcast,
 }
 
-/// The kinds of operators. Each has a file of its own, which answers all questions about it.
+/// Declares the kinds of operators. Each has its own file, which implements `Describe` for it.
 macro_rules! operators {
     ($($kind:ident),+ $(,)?) => {
         #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -165,7 +165,7 @@ macro_rules! operators {
                 }
             }
 
-            /// What answers for it.
+            /// The operator's implementation of `Describe`.
             pub fn about(&self) -> &dyn Describe {
                 match self {
                     $(OperatorKind::$kind(operator) => operator),+
@@ -187,7 +187,7 @@ operators! {
 }
 
 impl OperatorKind {
-    /// An end of a stream between two places, whose rows cross it by checkpoints alone.
+    /// Whether the operator is one end of a bridge between two sites, over which rows are sent only at checkpoints.
     pub fn is_bridge(&self) -> bool {
         match self {
             OperatorKind::Source(source) => matches!(source.connector, SourceConnector::Bridge(_)),
@@ -211,7 +211,7 @@ impl OperatorKind {
         self.about().facts().inputs.iter().any(|input| input.rows != Rows::Any)
     }
 
-    /// The input whose rows each subtask has, if there is one.
+    /// The input that is broadcast to all subtasks, if any.
     pub fn shared_input(&self) -> Option<usize> {
         self.about().facts().inputs.iter().position(|input| input.rows == Rows::All)
     }
@@ -222,7 +222,7 @@ const fn is_false(flag: &bool) -> bool {
 }
 
 impl Plan {
-    /// How many operators with state there are at most between a source and this one.
+    /// The maximum number of stateful operators on a path from a source to this operator.
     pub fn states_before(&self, id: OperatorId) -> u32 {
         // Edges go from lower positions to higher ones.
         let mut before: BTreeMap<OperatorId, u32> = BTreeMap::new();
@@ -240,7 +240,7 @@ impl Plan {
         0
     }
 
-    /// Whether an operator with state gets rows from this one.
+    /// Whether a stateful operator is downstream of this one.
     pub fn feeds_state(&self, id: OperatorId) -> bool {
         let mut fed = std::collections::BTreeSet::from([id]);
         for op in &self.operators {

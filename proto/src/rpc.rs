@@ -1,9 +1,9 @@
-//! What the coordinator and a worker say to each other. In `efctl run` these values travel over a channel in the process;
-//! in a cluster the same values travel over the worker's control stream.
+//! The messages between the coordinator and a worker. In `efctl run` they are sent over an in-process channel; in a
+//! cluster, over the worker's control stream.
 //!
-//! The stream may break at any moment, so all of it may be said twice: commands and events are idempotent, and what a
-//! worker holds is in its [`Hello`]. A worker refuses commands of an older term, and those of an older incarnation of a
-//! region that it runs.
+//! The stream may break at any moment, so any message may be sent twice: commands and events are idempotent, and a
+//! worker lists its deployments in its [`Hello`]. A worker rejects commands of an older term, and those for an older
+//! incarnation of a region that it runs.
 
 use crate::checkpoint::{Manifest, SubtaskState};
 use crate::counters::{Counter, Counts};
@@ -15,10 +15,10 @@ use crate::plan::Plan;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Worker → coordinator.
+/// A message from a worker to the coordinator.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Report {
-    /// The first on every stream. What follows are the events that may have been lost with the last stream.
+    /// The first message on every stream. It is followed by the events that may have been lost with the previous stream.
     Hello(Hello),
     Heartbeat(Load),
     Event {
@@ -32,13 +32,13 @@ pub enum Report {
     },
 }
 
-/// Who a worker is, and what it holds.
+/// A worker's identity, capacity and current deployments.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Hello {
     pub worker: WorkerId,
-    /// Of this process: a worker that was restarted has another, and has lost all it ran.
+    /// Identifies this run of the process. A restarted worker has a new id, and has lost all its tasks.
     pub boot: u64,
-    /// Of EdgeFlow.
+    /// The worker's EdgeFlow version.
     pub version: String,
     pub tier: Tier,
     pub site: String,
@@ -47,12 +47,12 @@ pub struct Hello {
     pub memory_bytes: u64,
     /// `host:port` at which other workers reach its tasks.
     pub data_address: String,
-    /// The highest term it has seen.
+    /// The highest leader term that the worker has seen.
     pub term: u64,
     pub deployments: Vec<Held>,
 }
 
-/// A deployment that a worker holds.
+/// A deployment that exists on a worker, with its phase.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Held {
     pub deployment: DeploymentId,
@@ -64,11 +64,11 @@ pub enum Phase {
     /// State is being restored, tasks are being started.
     Starting,
     Running,
-    /// Cancelled or failed; tasks are on their way out.
+    /// Cancelled or failed; the tasks are shutting down.
     Leaving,
 }
 
-/// What a worker's process uses and what its tasks did, every heartbeat.
+/// A worker's resource usage and subtask metrics, sent with every heartbeat.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Load {
     /// Thousandths of one core.
@@ -77,29 +77,29 @@ pub struct Load {
     pub subtasks: Vec<SubtaskLoad>,
 }
 
-/// What a subtask has counted since its deployment, and how it stands.
+/// A subtask's current status, and its counters since it was deployed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SubtaskLoad {
     pub deployment: DeploymentId,
     pub subtask: SubtaskId,
     pub counts: Counts,
-    /// None before the first.
+    /// `None` until the first watermark.
     pub watermark_ms: Option<i64>,
-    /// The first row that a source could not read: where it is and what is wrong with it. Without one, the first field.
+    /// Location and error of the first row that a source could not decode or, if there is none, of the first such field.
     pub first_bad: Option<String>,
     pub first_late: Option<LateRow>,
     pub backlog: Option<Backlog>,
-    /// Of a source that reads sites: those that are away for long.
+    /// For a source that reads from sites: the sites that have been offline for long.
     pub absent: Vec<Absence>,
-    /// None: nothing keeps it from its work.
+    /// Why the subtask is stalled. `None` if it is not.
     #[serde(default)]
     pub obstacle: Option<Obstacle>,
-    /// Its rows do not count for event time, until the next.
+    /// The subtask is idle: it does not hold back event time until its next row.
     #[serde(default)]
     pub idle: bool,
     #[serde(default)]
     pub waits_for: Option<WaitsFor>,
-    /// The time in an operator that runs in the task of another, with the operators that it calls.
+    /// Time spent in an operator that is chained into another operator's task, including the operators that it calls.
     #[serde(default)]
     pub work_us: u64,
     /// None: the subtask has no table, or its worker does not know [`Command::Sample`].
@@ -107,24 +107,24 @@ pub struct SubtaskLoad {
     pub sample: Option<Sample>,
 }
 
-/// Rows that have passed a table since the last heartbeat.
+/// A sample of the rows that passed through a table since the last heartbeat.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
-    /// A JSON object each.
+    /// One JSON object per row.
     pub rows: Vec<String>,
-    /// Rows that passed and are not among them.
+    /// Number of rows that passed through but were not sampled.
     pub skipped: u64,
 }
 
 impl Sample {
-    /// The rows of a table in one heartbeat.
+    /// Maximum sampled rows per table and heartbeat.
     pub const ROWS: u32 = 100;
-    /// One [`Command::Sample`] holds for so many heartbeats.
+    /// One [`Command::Sample`] stays in effect for this many heartbeats.
     pub const HEARTBEATS: u32 = 10;
 }
 
 impl SubtaskLoad {
-    /// Of a subtask that has done nothing yet.
+    /// The load of a subtask that has done nothing yet.
     pub fn new(deployment: DeploymentId, subtask: SubtaskId) -> SubtaskLoad {
         SubtaskLoad {
             deployment,
@@ -143,85 +143,86 @@ impl SubtaskLoad {
         }
     }
 
-    /// The same load with another value of one counter.
+    /// Returns the load with one counter set to `value`.
     pub fn with(mut self, counter: Counter, value: u64) -> SubtaskLoad {
         self.counts[counter] = value;
         self
     }
 }
 
-/// What keeps a subtask from its work while its job runs.
+/// The reason why a subtask of a running job is stalled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Obstacle {
     pub kind: ObstacleKind,
-    /// For people: which server, which directory, and what it says.
+    /// Human-readable details: the server or directory, and its error.
     pub what: String,
     pub since_ms: u64,
 }
 
-/// The worst first.
+/// The kind of a subtask's stall reason, most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ObstacleKind {
     /// A disk of this machine is full, or cannot be written.
     Disk,
-    /// A server is away, or refuses.
+    /// A server is unreachable, or rejects requests.
     Server,
-    /// A log has reached the size that it may have.
+    /// A log has reached its size limit.
     Room,
 }
 
-/// The site whose rows a source's event time waits for.
+/// The site that is holding back a source's event time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaitsFor {
     pub site: String,
-    /// None: it is connected.
+    /// When the site went offline. `None` if it is connected.
     pub away_since_ms: Option<u64>,
-    /// How far event time of another site is ahead of it. 0: not known, or none is.
+    /// How far this site's event time lags behind another site's. 0: unknown, or no site is ahead.
     #[serde(default)]
     pub behind_ms: u64,
 }
 
-/// A site that has not been connected for long, that has joined a running job, or whose rows have come late.
+/// Reports a site that has been offline for long, has joined a running job, or has sent late rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Absence {
     pub site: String,
-    /// Since when. With `joined`: event time when it joined; its older rows are late. With `late_rows`: when all had come.
+    /// When the site went offline. With `joined`: the event time at which it joined; its older rows are late. With
+    /// `late_rows`: when all of them had arrived.
     pub since_ms: i64,
-    /// It holds back event time no more.
+    /// The site no longer holds back event time.
     pub let_go: bool,
     #[serde(default)]
     pub joined: bool,
-    /// So many rows or partial results have come behind event time, which had gone on without the site.
+    /// Number of rows or partial results that arrived late, because event time had advanced without the site.
     #[serde(default)]
     pub late_rows: u64,
 }
 
-/// Rows of a sink that wait on this machine for the place above.
+/// Rows that a sink has buffered on this machine for the parent site.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backlog {
     pub rows: u64,
     pub bytes: u64,
-    /// Since when the oldest has waited; 0: there is none.
+    /// When the oldest row was buffered. 0 if the backlog is empty.
     pub since_ms: u64,
-    /// When the log has so many bytes, it is full.
+    /// Maximum size of the log.
     pub limit_bytes: u64,
-    /// Room on the disk.
+    /// Free space on the disk.
     pub free_bytes: u64,
-    /// Rows that were deleted to make room, since the log began.
+    /// Rows deleted to free space since the log was created.
     pub dropped_rows: u64,
-    /// What came within the last hour in which the sink ran; 0: not known.
+    /// Input during the last hour in which the sink ran. 0: unknown.
     #[serde(default)]
     pub rows_per_hour: u64,
     #[serde(default)]
     pub bytes_per_hour: u64,
 }
 
-/// Both in ms since the epoch.
+/// Details of a late row. Both times are in ms since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LateRow {
     /// The end of the last window that the row would have been in.
     pub window_end_ms: i64,
-    /// Where event time was when it came.
+    /// The watermark when the row arrived.
     pub event_time_ms: i64,
 }
 
@@ -229,35 +230,35 @@ pub struct LateRow {
 pub struct LogLine {
     pub at_ms: i64,
     pub level: String,
-    /// None: of the worker itself.
+    /// `None` if the line is about the worker rather than a job.
     pub job: Option<String>,
     pub message: String,
 }
 
-/// Coordinator → worker.
+/// A message from the coordinator to a worker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Order {
-    /// The leader's.
+    /// The leader's term.
     pub term: u64,
     pub body: OrderBody,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum OrderBody {
-    /// The answer to a Hello, and whenever something of it changes.
+    /// The response to a `Hello`. Sent again whenever one of its fields changes.
     Welcome {
         heartbeat_interval_ms: u64,
         /// After this long without a heartbeat the worker counts as lost.
         heartbeat_timeout_ms: u64,
-        /// Sites that will not come back. A change is told by another Welcome.
+        /// Sites that were deleted and will not reconnect. Changes are sent in another `Welcome`.
         deleted_sites: Vec<String>,
-        /// Cancelled jobs without a savepoint: what the worker keeps for them can go.
+        /// Jobs that were cancelled without a savepoint. The worker may delete their local data.
         ended_jobs: Vec<String>,
-        /// Some site is connected, or only one is known: that others are away is not for the network of this place. False also
-        /// from versions that do not say it.
+        /// At least one site is connected, or only one is known. If so, offline sites are not caused by the local
+        /// network. Always false from older versions.
         site_connected: bool,
     },
-    /// The other answer; the stream ends.
+    /// The `Hello` is rejected, and the stream ends.
     Refused(Error),
     Command {
         deployment: DeploymentId,
@@ -265,17 +266,17 @@ pub enum OrderBody {
     },
 }
 
-/// Leader → agent, for one deployment.
+/// A command from the leader to the agent of one deployment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     Deploy(Box<Deploy>),
     /// Start the checkpoint `epoch` at the sources.
     Trigger {
         epoch: Epoch,
-        /// The generation of models for the rows behind its barrier: the present one, or the one that was prepared last.
+        /// The model generation for the rows after the barrier: the current one, or the one prepared last.
         generation: u32,
     },
-    /// Load these versions beside those in use, in the place of what was prepared before; answered by `Prepared`.
+    /// Load these model versions alongside those in use, replacing any prepared earlier. The response is `Prepared`.
     Prepare(Assignment),
     /// `epoch` is durable and recorded: sinks may publish what they prepared up to it.
     Complete {
@@ -285,7 +286,7 @@ pub enum Command {
     Abort {
         epoch: Epoch,
     },
-    /// Each subtask of this source or sink adds at most so many of its newest rows to the next heartbeats.
+    /// Each subtask of this source or sink adds up to `rows` of its newest rows to the next heartbeats.
     Sample {
         operator: OperatorId,
         rows: u32,
@@ -296,24 +297,24 @@ pub enum Command {
     },
     /// Tasks end at once, without a checkpoint.
     Cancel,
-    /// The same, and nobody will ever go on with the job: what other servers keep for it can go.
+    /// Like `Cancel`, but the job will never be resumed, so its data on external servers may be deleted.
     End,
 }
 
-/// Start the subtasks of a region that are placed here.
+/// A request to start the subtasks of a region that are placed on this worker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Deploy {
-    /// As `Plan::encode` writes it: the worker checks what it was sent, in one process as in a cluster.
+    /// The plan as written by `Plan::encode`. The worker validates it, in a single process as well as in a cluster.
     pub plan: Vec<u8>,
     pub placement: Placement,
-    /// Restore from here; None: start empty.
+    /// The checkpoint to restore. `None`: start without state.
     pub restore: Option<Manifest>,
     /// Where the cluster keeps checkpoints, a directory or URL; this job's are in `jobs/<job>` of it.
     pub state: String,
     /// How many of the worker's slots the deployment takes, which is its share of `worker.memory`.
     pub slots: u32,
-    /// The job has been stopped: sources end where `restore` has them and read nothing more, for windows may have fired
-    /// already. With true what is still open fires, as after `Command::Stop`.
+    /// Set if the job has been stopped: sources end at their positions in `restore` and read nothing more, because
+    /// windows may already have fired. If true, open windows fire, as after `Command::Stop`.
     pub stop: Option<bool>,
     /// The directory or URL of the registry. Empty: the job uses none.
     pub registry: String,
@@ -324,16 +325,16 @@ pub struct Deploy {
 /// Where the tasks of a region run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Placement {
-    /// The worker that is told.
+    /// The worker that receives this placement.
     pub here: WorkerId,
     /// `host:port` of the exchange of every worker involved.
     pub peers: BTreeMap<WorkerId, String>,
-    /// Each subtask of each task's root operator.
+    /// The worker of each subtask, keyed by the subtask of the task's root operator.
     pub tasks: BTreeMap<SubtaskId, WorkerId>,
 }
 
 impl Placement {
-    /// All in one process.
+    /// Places all tasks in a single process.
     pub fn solo(plan: &Plan) -> Placement {
         let here = WorkerId("local".into());
         let tasks = plan.tasks().tasks;
@@ -346,13 +347,13 @@ impl Placement {
     }
 }
 
-/// Agent → leader, of one deployment.
+/// An event that the agent of one deployment reports to the leader.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
     /// All tasks that are placed here have restored their state and run.
     Running,
-    /// A subtask has snapshotted for `epoch` and its files are in the store. One for every operator of the plan's
-    /// subtasks, stateless ones included (with an empty state).
+    /// A subtask has taken its snapshot for `epoch`, and its files are in the store. Sent for every operator's
+    /// subtasks, including stateless ones (with an empty state).
     Acked { epoch: Epoch, subtask: SubtaskId, state: SubtaskState },
     /// A subtask could not snapshot for `epoch`.
     Declined { epoch: Epoch, subtask: SubtaskId, reason: String },
@@ -360,12 +361,13 @@ pub enum Event {
     Committed { epoch: Epoch, subtask: SubtaskId },
     /// A subtask has reached the end of its inputs. Its last state goes into every later checkpoint.
     Ended { subtask: SubtaskId },
-    /// A source waits for a checkpoint: one is to be taken before its time.
+    /// A source is waiting for a checkpoint, and asks for one ahead of schedule.
     CheckpointWanted,
-    /// The versions of a `Prepare` are loaded, or cannot be.
+    /// The model versions of a `Prepare` were loaded, or could not be loaded.
     Prepared { generation: u32, refusal: Option<Error> },
-    /// A task has failed; the first of them is the job's cause. Operator 0: none is to blame, a worker goes or has gone.
+    /// A task has failed; the first failure is the job's cause. Operator 0: no operator is at fault, a worker is
+    /// shutting down or was lost.
     Failed { operator: OperatorId, error: Error },
-    /// All tasks have gone (after Stop, Cancel, a failure or the end of all inputs).
+    /// All tasks have exited (after Stop, Cancel, a failure or the end of all inputs).
     Stopped,
 }

@@ -1,4 +1,4 @@
-//! SQL types and schemas, and the one Arrow type that carries each of them.
+//! SQL types and schemas, and the Arrow type that represents each of them.
 //!
 //! The set is closed: the worker's kernels are written for exactly these. Arrow types that DataFusion's functions
 //! return beyond it (views, unsigned, dictionaries) are mapped onto the set by [`DataType::from_arrow`] and cast at
@@ -44,10 +44,10 @@ impl Unit {
     }
 }
 
-/// How deep types may nest: ROWs in ARRAYs in MAPs in ROWs… Less than protobuf allows of messages in messages.
+/// Maximum nesting depth of ROW, ARRAY and MAP types. It stays below protobuf's recursion limit.
 pub const DEPTH_MAX: usize = 24;
 
-/// A SQL type. In brackets the Arrow type that carries it.
+/// A SQL type. Each variant names its Arrow type in parentheses.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum DataType {
     /// The type of a bare NULL (Null).
@@ -80,11 +80,11 @@ pub enum DataType {
     TimestampLtz(Unit),
     /// INTERVAL literals in expressions (Interval MonthDayNano).
     Interval,
-    /// ROW<...> (Struct).
+    /// `ROW<...>` (Struct).
     Row(Vec<Field>),
-    /// ARRAY<...> (List).
+    /// `ARRAY<...>` (List).
     Array(Box<DataType>),
-    /// MAP<...> (Map).
+    /// `MAP<...>` (Map).
     Map(Box<DataType>, Box<DataType>),
 }
 
@@ -106,7 +106,7 @@ impl Field {
     }
 }
 
-/// The columns of an edge, in order. Names may repeat inside a plan (a join of two tables); positions decide.
+/// An ordered list of columns. Names may repeat inside a plan (after a join), so columns are identified by position.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Schema {
     pub fields: Vec<Field>,
@@ -115,7 +115,7 @@ pub struct Schema {
 /// The column that a changelog edge carries last: Int8, values of [`RowKind`].
 pub const OP_COLUMN: &str = "_op";
 
-/// What a row of a changelog does. Stable ordinals: they are written to state and to the wire.
+/// The kind of change that a changelog row represents. The ordinals are stable: they are written to state and to the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[repr(i8)]
 pub enum RowKind {
@@ -142,7 +142,7 @@ impl RowKind {
         }
     }
 
-    /// True for the kinds that take a row away (`-U`, `-D`).
+    /// Whether the kind retracts a row (`-U`, `-D`).
     pub const fn retracts(self) -> bool {
         matches!(self, RowKind::UpdateBefore | RowKind::Delete)
     }
@@ -178,7 +178,7 @@ impl Schema {
 }
 
 impl DataType {
-    /// The Arrow type that carries this type.
+    /// The Arrow type that represents this type.
     pub fn to_arrow(&self) -> Arrow {
         match self {
             DataType::Null => Arrow::Null,
@@ -209,8 +209,8 @@ impl DataType {
         }
     }
 
-    /// The type of the closed set that holds every value of `arrow`; None where there is none. For types outside
-    /// the set (views, unsigned, dictionaries) the worker casts to `to_arrow()` of the answer.
+    /// Returns the supported type that can hold every value of `arrow`, if there is one. The worker casts unsupported
+    /// types (views, unsigned, dictionaries) to the result's `to_arrow()`.
     pub fn from_arrow(arrow: &Arrow) -> Option<DataType> {
         Some(match arrow {
             Arrow::Null => DataType::Null,
@@ -258,7 +258,7 @@ impl DataType {
         })
     }
 
-    /// 1 for a type without types in it.
+    /// The nesting depth: 1 for a scalar type.
     pub fn depth(&self) -> usize {
         1 + match self {
             DataType::Row(fields) => fields.iter().map(|field| field.ty.depth()).max().unwrap_or(0),
@@ -268,7 +268,7 @@ impl DataType {
         }
     }
 
-    /// Whether there is a cast. The planner refuses the others; a worker has a kernel for each of these.
+    /// Whether a cast to `to` is supported. The planner rejects all others; workers have a kernel for each supported cast.
     pub fn casts_to(&self, to: &DataType) -> bool {
         use DataType as T;
         let clock = |ty: &T| ty.is_timestamp() || matches!(ty, T::Date | T::Time);
@@ -289,7 +289,7 @@ impl DataType {
         }
     }
 
-    /// Whether values have a text.
+    /// Whether values can be cast to a string.
     fn prints(&self) -> bool {
         match self {
             DataType::Null => false,
@@ -300,12 +300,12 @@ impl DataType {
         }
     }
 
-    /// ROW, ARRAY, MAP.
+    /// Whether the type is ROW, ARRAY or MAP.
     pub const fn is_nested(&self) -> bool {
         matches!(self, DataType::Row(_) | DataType::Array(_) | DataType::Map(..))
     }
 
-    /// Its values have a text of their own, for keys, fields and addresses.
+    /// Whether values have a plain text form, for use in keys, fields and URLs.
     pub const fn has_text(&self) -> bool {
         !matches!(self, DataType::Null | DataType::Interval) && !self.is_nested()
     }

@@ -1,8 +1,7 @@
-//! What the text of an option names and does not hold: secrets of the worker, `'${secret:mqtt-password}'`, and labels of
-//! its site, `'${site:broker}'`.
+//! References in option values: to a worker's secrets, `'${secret:mqtt-password}'`, and to its site's labels, `'${site:broker}'`.
 //!
-//! A plan carries the reference, so do logs, `explain` and the API. Only the worker that opens a connection looks a secret
-//! up, and what it gets ([`Revealed`]) shows itself as `***`.
+//! Plans, logs, `explain` and the API contain only the reference. Only the worker that opens a connection resolves a
+//! secret, and the result ([`Revealed`]) is displayed as `***`.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -10,7 +9,7 @@ use std::fmt;
 const SECRET: &str = "${secret:";
 const SITE: &str = "${site:";
 
-/// What a text names.
+/// A reference to a secret or a site label in an option's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reference<'a> {
     /// A secret of the worker.
@@ -25,7 +24,7 @@ pub enum Piece<'a> {
     Reference(Reference<'a>),
 }
 
-/// A text taken apart at its references.
+/// Splits a string into literal text and references.
 pub fn pieces(text: &str) -> Result<Vec<Piece<'_>>, TemplateError> {
     let (mut pieces, mut rest) = (Vec::new(), text);
     loop {
@@ -46,17 +45,17 @@ pub fn pieces(text: &str) -> Result<Vec<Piece<'_>>, TemplateError> {
     Ok(pieces)
 }
 
-/// Whether a text names a label of a site, well-formed or not.
+/// Whether a string references a site label, even if the reference is malformed.
 pub fn names_site(text: &str) -> bool {
     text.contains(SITE)
 }
 
-/// Text of an option in which secrets are named. Shows itself as it was written: with names, without values.
+/// An option value that may reference secrets. It is displayed as written, with their names but not their values.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Template(String);
 
-/// Why a text with references is not one.
+/// A malformed reference in a template.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TemplateError {
     #[error("'{0}' does not close its '{1}'")]
@@ -70,7 +69,7 @@ pub enum TemplateError {
 }
 
 impl Template {
-    /// Any text; what stands in `${secret:…}` must be a name.
+    /// Accepts any string in which each `${secret:…}` holds a valid name.
     pub fn parse(text: &str) -> Result<Template, TemplateError> {
         pieces(text).map(|_| Template(text.to_owned()))
     }
@@ -79,17 +78,17 @@ impl Template {
         &self.0
     }
 
-    /// It names a secret.
+    /// Whether the template references a secret.
     pub fn is_reference(&self) -> bool {
         self.0.contains(SECRET)
     }
 
-    /// It is nothing but one secret.
+    /// Whether the template consists of exactly one reference to a secret.
     pub fn is_only_reference(&self) -> bool {
         self.0.strip_prefix(SECRET).and_then(|rest| rest.strip_suffix('}')).is_some_and(|name| check_name(name).is_ok())
     }
 
-    /// With the values in their places. `look_up` fails with words for a person, which must not hold a value.
+    /// Substitutes the secrets' values. Errors of `look_up` are shown to users, so they must not contain a value.
     pub fn reveal<E>(&self, mut look_up: impl FnMut(&str) -> Result<String, E>) -> Result<Revealed, E>
     where
         E: From<TemplateError>,
@@ -99,7 +98,7 @@ impl Template {
             match piece {
                 Piece::Plain(plain) => text.push_str(plain),
                 Piece::Reference(Reference::Secret(name)) => text.push_str(&look_up(name)?),
-                // Labels have been filled in before.
+                // Labels were substituted earlier.
                 Piece::Reference(Reference::Site(name)) => text.extend([SITE, name, "}"]),
             }
         }
@@ -113,7 +112,7 @@ impl fmt::Display for Template {
     }
 }
 
-/// Whether a secret may have this name: it becomes a file's name, or part of a variable's.
+/// Checks a secret's name, which is used as a file name or as part of an environment variable's name.
 pub fn check_name(name: &str) -> Result<(), TemplateError> {
     let accepted = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     if !name.is_empty() && name.len() <= 128 && !name.starts_with('.') && name.chars().all(accepted) {
@@ -122,7 +121,7 @@ pub fn check_name(name: &str) -> Result<(), TemplateError> {
     Err(TemplateError::Name(name.to_owned()))
 }
 
-/// A text with secrets in it. Neither Debug nor Display show it.
+/// A string that contains secret values. Debug and Display both redact it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Revealed(String);
 
@@ -166,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn values_take_the_places_of_their_names_once() {
+    fn values_are_substituted_only_once() {
         for (text, expected) in [
             ("", ""),
             ("plain $ { } text", "plain $ { } text"),
@@ -179,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_could_lead_elsewhere_are_refused() {
+    fn names_that_could_escape_the_directory_are_refused() {
         for name in ["", "../x", "a/b", ".hidden", "a b", "a$", &"x".repeat(129)] {
             assert_eq!(Template::parse(&format!("${{secret:{name}}}")), Err(TemplateError::Name(name.into())));
         }

@@ -1,8 +1,9 @@
-//! Why a running job makes no progress, as the loads of its workers tell: a full disk, a server that does not answer, event time
-//! of a table that others wait for. Pure.
+//! Determines from the workers' loads why a running job is stalled: a full disk, an unresponsive server, or a table
+//! that holds back event time. No I/O.
 //!
-//! A job has one reason at a time, the first of [`Kind`]. The text of a reason says since when it is there, and not for how long.
-//! So the text changes only when the matter does, and a site that reports it keeps its link quiet.
+//! A job has one stall reason at a time, the first in the order of [`Kind`]. A reason's message gives its start time
+//! rather than its duration, so it changes only when the cause does, and a site that reports it causes no extra
+//! traffic.
 
 mod clocks;
 mod watch;
@@ -19,37 +20,37 @@ pub use clocks::Clocks;
 use clocks::{is_of_sites, of};
 pub use watch::Watch;
 
-/// What is over sooner is no standstill: a broker that restarts, a site that dials again.
+/// Shorter interruptions, such as a broker restart or a site reconnect, do not count as a stall.
 const LASTS_MS: u64 = 3_000;
 
-/// A table may be silent for so long, and twice as long as it usually is.
+/// A table counts as silent after this time plus twice its usual pause between watermarks.
 const SILENT_MS: u64 = 5_000;
 
-/// A table that goes on for so much longer, and twice that usual time, has left the other behind, if it is so far ahead in event
-/// time as well. Two that fall silent together, or with the same last rows, have none that wait for long.
+/// A table has overtaken another if it kept advancing for this long plus twice the other's usual pause, and is also
+/// this far ahead in event time. Two tables that fall silent together, or at the same rows, do not wait for each other.
 const LONGER_MS: u64 = 3_000;
 
-/// Sites that are no further apart in event time go on together.
+/// Sites whose event times differ by less than this count as advancing together.
 const SITES_APART_MS: u64 = 10_000;
 
-/// What a job waits for. The worst first.
+/// The kind of a job's stall reason, most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// A disk is full.
     Disk,
-    /// A server is away, or refuses.
+    /// A server is unreachable, or rejects requests.
     Server,
-    /// A log is as large as it may be.
+    /// A log has reached its size limit.
     Room,
-    /// No worker has room for it.
+    /// No worker has free slots for the job.
     Workers,
-    /// It has failed, and is to start again.
+    /// The job has failed and will restart.
     Failure,
     /// Checkpoints do not complete.
     Checkpoint,
-    /// Windows and joins have rows, and event time does not reach their end.
+    /// Windows and joins hold rows, but the watermark does not advance to their end.
     EventTime,
-    /// A site has a reason of its own.
+    /// A site reports its own stall reason.
     Site,
 }
 
@@ -65,7 +66,7 @@ impl Kind {
         Kind::Site,
     ];
 
-    /// As messages and figures have it.
+    /// The name used in messages and metric labels.
     pub const fn name(self) -> &'static str {
         match self {
             Kind::Disk => "disk",
@@ -80,7 +81,7 @@ impl Kind {
     }
 }
 
-/// Of a job that is to start again.
+/// The stall reason of a failed job that will restart.
 pub fn failure(cause: &str) -> Standstill {
     let kind = if cause.contains("No space left on device") { Kind::Disk } else { Kind::Failure };
     Standstill::new(kind, "failure", cause.into())
@@ -89,9 +90,9 @@ pub fn failure(cause: &str) -> Standstill {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standstill {
     pub kind: Kind,
-    /// What it is about. The same when it comes back, whatever the text says of time and errors.
+    /// A key that identifies the cause. It stays the same if the stall recurs, regardless of times and errors in `text`.
     pub matter: String,
-    /// For people.
+    /// The human-readable message.
     pub text: String,
 }
 
@@ -101,21 +102,21 @@ impl Standstill {
     }
 }
 
-/// A time for the text of a reason: `2026-03-14 06:59:00`, in UTC.
+/// Formats a time for a stall message: `2026-03-14 06:59:00`, in UTC.
 pub fn since(ms: u64) -> String {
     shown((ms - ms % 1000) as i64)
 }
 
-/// What a reason is about, whatever it says of times, checkpoints and other numbers.
+/// Reduces a stall message to its cause, by removing times, checkpoint ids and other numbers.
 fn gist(why: &str) -> String {
     let text = why.split(" since ").next().unwrap_or(why);
     text.chars().filter(|c| !c.is_ascii_digit()).collect()
 }
 
-/// The worst of what keeps subtasks from their work, once it lasts.
+/// Returns the most severe stall reason among the subtasks, once it has lasted long enough.
 pub fn obstacle(plan: &Plan, loads: &[&SubtaskLoad], now_ms: u64) -> Option<Standstill> {
     let met = loads.iter().filter_map(|load| Some((load.obstacle.as_ref()?, load.subtask)));
-    // A clock that was set back since does not hide it.
+    // Use the absolute difference, so that a clock that was set back does not hide the stall.
     let lasting = met.filter(|(obstacle, _)| now_ms.abs_diff(obstacle.since_ms) >= LASTS_MS);
     let (obstacle, subtask) = lasting.min_by_key(|(obstacle, subtask)| (obstacle.kind, obstacle.since_ms, *subtask))?;
     let kind = match obstacle.kind {
@@ -130,7 +131,7 @@ pub fn obstacle(plan: &Plan, loads: &[&SubtaskLoad], now_ms: u64) -> Option<Stan
     Some(Standstill::new(kind, name, text))
 }
 
-/// The table of an operator as people know it. Without one: the operator's name.
+/// The user-facing name of an operator's table, or the operator's name if it has none.
 fn table(op: &Operator) -> &str {
     match &op.kind {
         OperatorKind::Source(source) => match &source.connector {
@@ -146,18 +147,18 @@ fn table(op: &Operator) -> &str {
     }
 }
 
-/// `readings` for `slices of readings from gateway`, as the planner calls the rows between two places.
+/// Extracts `readings` from `slices of readings from gateway`, the planner's name for a stream between two sites.
 fn between_places<'a>(name: &'a str, way: &str) -> &'a str {
     let name = name.rsplit_once(way).map_or(name, |(name, _)| name);
     name.strip_prefix("slices of ").unwrap_or(name)
 }
 
-/// Whether rows stay in an operator until event time has passed them.
+/// Whether the operator holds rows until the watermark passes them.
 pub fn waits_for_time(op: &Operator) -> bool {
     op.kind.has_state() && matches!(op.kind.about().facts().time, Some(Time::Event { .. }))
 }
 
-/// All operators whose watermarks an operator waits for. None: windows above it follow the clock instead of event time.
+/// All upstream operators whose watermarks an operator waits for. `None` if an upstream window uses processing time.
 fn above(plan: &Plan, id: OperatorId) -> Option<BTreeSet<OperatorId>> {
     let mut above = BTreeSet::from([id]);
     // Edges go from lower positions to higher ones.
@@ -173,7 +174,7 @@ fn above(plan: &Plan, id: OperatorId) -> Option<BTreeSet<OperatorId>> {
         if follows_clock {
             return None;
         }
-        // A table that is joined as it is now has no event time.
+        // The right input of a processing-time join has no event time.
         let shared = op.kind.shared_input();
         let counts = |edge: &&Edge| Some(edge.input) != shared;
         above.extend(plan.inputs_of(op.id).filter(counts).map(|edge| edge.from));
@@ -181,8 +182,8 @@ fn above(plan: &Plan, id: OperatorId) -> Option<BTreeSet<OperatorId>> {
     Some(above)
 }
 
-/// The table whose event time others wait for, and why it does not go on. `sites`: what connected sites say of their parts.
-/// `interval_ms`: between two checkpoints.
+/// Finds the table that holds back event time, and why its watermark does not advance. `sites` holds the stall reasons
+/// that connected sites report for their parts. `interval_ms` is the checkpoint interval.
 pub fn event_time(
     plan: &Plan,
     loads: &[&SubtaskLoad],
@@ -199,28 +200,28 @@ pub fn event_time(
         let least = holding().map(|(at, ..)| at).min()?;
         let site = |id| of(loads, id).find_map(|load| load.waits_for.as_ref());
         let is_away = |id| site(id).is_some_and(|site| site.away_since_ms.is_some());
-        // Of several that are about equally far the one whose site is away: the others can still go on.
+        // Among sources with similar watermarks, prefer one whose site is offline: the others can still advance.
         let are_last = holding().filter(|(at, ..)| at.saturating_sub(least) <= SITES_APART_MS as i64);
         let (at, source, hand) = are_last.min_by_key(|(at, id, _)| (!is_away(**id), *at, **id))?;
         let waits_for = site(*source);
-        // Rows of sites come with their checkpoints.
+        // Rows from sites arrive only with their checkpoints.
         let by_checkpoints_ms = plan.operator(*source).filter(|op| is_of_sites(op)).map_or(0, |_| interval_ms);
         let usual_ms = 2 * hand.usual_ms.max(by_checkpoints_ms);
         let is_behind = hands().any(|(_, other)| other.has_left(hand, usual_ms + LONGER_MS))
             || waits_for.is_some_and(|site| site.behind_ms >= SITES_APART_MS)
-            // Partitions of one table: some have rows, others have never had any.
+            // Some partitions of the table have rows, and others have never had any.
             || (at == i64::MIN && hand.rows > 0);
         let is_silent = now_ms.saturating_sub(hand.since_ms) >= usual_ms + SILENT_MS;
         let silent = |who: &str| {
             let since = since(hand.since_ms);
-            format!("{who} since {since}; 'scan.watermark.idle-timeout' lets event time go on")
+            format!("{who} since {since}; 'scan.watermark.idle-timeout' lets event time advance")
         };
-        // Rows may come through a site above theirs, which tells of both.
+        // Rows may arrive through an ancestor of their site, which reports for both.
         let said = |site: &str| sites.iter().find(|(name, _)| is_within(site, name));
         let why = match waits_for {
             Some(WaitsFor { site, away_since_ms: Some(away_ms), .. }) => {
                 let lasts = now_ms.abs_diff(*away_ms) >= LASTS_MS;
-                lasts.then(|| format!("site `{site}` is away since {}", since(*away_ms)))?
+                lasts.then(|| format!("site `{site}` is offline since {}", since(*away_ms)))?
             }
             _ if !is_silent => return None,
             Some(WaitsFor { site, .. }) if let Some((name, why)) = said(site) => format!("site `{name}`: {why}"),
@@ -236,7 +237,7 @@ pub fn event_time(
     })
 }
 
-/// What sites say of their parts.
+/// Combines the stall reasons that sites report for their parts of the job.
 pub fn at_sites(sites: &BTreeMap<String, String>) -> Option<Standstill> {
     let (site, why) = sites.first_key_value()?;
     let more = match sites.len() - 1 {

@@ -8,7 +8,7 @@ use crate::plan::{
 use crate::rpc::SubtaskLoad;
 use std::collections::BTreeMap;
 
-/// A source without an end.
+/// An unbounded source.
 pub fn nexmark() -> Nexmark {
     Nexmark {
         table: None,
@@ -39,7 +39,7 @@ pub fn window(time: Time) -> OperatorKind {
     })
 }
 
-/// `op 1` is the operator with the id 1. `edges`: who gives its rows to whom.
+/// Builds a plan in which `op 1` is the operator with the id 1. `edges` holds (upstream, downstream) ids.
 pub fn plan(operators: impl IntoIterator<Item = (u64, OperatorKind)>, edges: &[(u64, u64)]) -> Plan {
     let operator = |(id, kind)| Operator {
         id: OperatorId(id),

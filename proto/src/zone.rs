@@ -1,8 +1,8 @@
-//! Time zones: what the clocks of a place show (its wall time) and the instants that they show it at.
+//! Time zones: conversion between local (wall-clock) time and instants.
 //!
-//! All times are milliseconds since 1970-01-01 00:00, those of a wall as if it were in UTC. A wall time that a change of
-//! the clocks skips is read with the offset before the change, and of one that exists twice the first is meant: the
-//! rules of Java, and so of Flink.
+//! All times are milliseconds since 1970-01-01 00:00; a wall time is counted as if it were in UTC. A wall time in a
+//! daylight-saving gap is read with the offset before the transition, and an ambiguous one means its first occurrence.
+//! These are the rules of Java, and so of Flink.
 
 use crate::features::Feature;
 use chrono::{DateTime, Offset, TimeZone};
@@ -11,18 +11,18 @@ use chrono_tz::Tz;
 const DAY: i64 = 86_400_000;
 const MINUTE: i64 = 60_000;
 
-/// Names of UTC; `Z` and the like are distances.
+/// The names that mean UTC.
 const UTC: [&str; 9] = ["UTC", "GMT", "Z", "UCT", "ETC/UTC", "ETC/GMT", "ETC/UCT", "ETC/ZULU", "GREENWICH"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Zone {
-    /// East of Greenwich, in milliseconds.
+    /// A fixed offset east of UTC, in milliseconds.
     Fixed(i64),
     Named(Tz),
 }
 
 impl Zone {
-    /// A zone by its name, or by its distance as in `GMT+8`, `UTC+05:30` and `-03:00`.
+    /// Parses a zone's name, or an offset such as `GMT+8`, `UTC+05:30` or `-03:00`.
     pub fn parse(name: &str) -> Result<Zone, String> {
         let name = name.trim();
         if UTC.contains(&name.to_ascii_uppercase().as_str()) {
@@ -62,12 +62,12 @@ impl Zone {
         self == Zone::Fixed(0)
     }
 
-    /// How far the clocks are ahead of UTC at an instant.
+    /// The zone's offset from UTC at an instant.
     pub fn offset_ms(self, instant: i64) -> i64 {
         match self {
             Zone::Fixed(offset) => offset,
             Zone::Named(_) if !Feature::Zones.is_built() => unreachable!("no name was parsed"),
-            // Beyond what a calendar counts there are no rules.
+            // Outside the calendar's range, the offset is 0.
             Zone::Named(zone) => DateTime::from_timestamp(instant.div_euclid(1_000), 0).map_or(0, |utc| {
                 i64::from(zone.offset_from_utc_datetime(&utc.naive_utc()).fix().local_minus_utc()) * 1_000
             }),
@@ -88,15 +88,15 @@ impl Zone {
         second
     }
 
-    /// The last instant at which the clocks show this, where there are two.
+    /// The instant of a wall time; the later one if it is ambiguous.
     pub fn last_instant_ms(self, wall: i64) -> i64 {
         let after = self.offset_ms(wall.saturating_add(DAY));
         let last = wall.saturating_sub(after);
         if self.offset_ms(last) == after { last } else { self.instant_ms(wall) }
     }
 
-    /// The last wall time that the clocks will not show again after this instant. It never goes back, and stands still
-    /// for the hour before one that is repeated. The ends of time stay what they are.
+    /// The latest wall time that will not recur after this instant. It never decreases, and stays constant during the
+    /// first pass of a repeated hour. `i64::MIN` and `i64::MAX` are returned unchanged.
     pub fn passed_ms(self, instant: i64) -> i64 {
         if matches!(instant, i64::MIN | i64::MAX) {
             return instant;
@@ -105,7 +105,7 @@ impl Zone {
         let (here, later) = (self.offset_ms(next), self.offset_ms(next.saturating_add(DAY)));
         let mut least = next.saturating_add(here);
         if later < here {
-            // The change is in (before, at].
+            // Binary search: the transition is in `(before, at]`.
             let (mut before, mut at) = (next, next.saturating_add(DAY));
             while at - before > 1 {
                 let middle = before + (at - before) / 2;
@@ -117,7 +117,7 @@ impl Zone {
     }
 }
 
-/// The wall time of many instants that lie near each other: looks the zone's rules up once a day.
+/// Converts many nearby instants to wall time, looking up the zone's rules only once per day.
 #[derive(Clone, Debug)]
 pub struct WallClock {
     pub zone: Zone,
@@ -144,7 +144,7 @@ impl WallClock {
         let offset = self.zone.offset_ms(instant);
         let from = instant.saturating_sub(instant.rem_euclid(DAY));
         let until = from.saturating_add(DAY);
-        // On a day on which the clocks change each instant is looked up.
+        // Cache the offset only for days without a transition.
         if self.zone.offset_ms(from) == offset && self.zone.offset_ms(until) == offset {
             (self.offset, self.from, self.until) = (offset, from, until);
         }

@@ -10,7 +10,7 @@ use tracing_subscriber::{EnvFilter, Layer, fmt};
 enum Format {
     #[default]
     Text,
-    /// One object on each line
+    /// One JSON object per line
     Json,
 }
 
@@ -22,7 +22,7 @@ pub struct LogFlags {
 }
 
 impl LogFlags {
-    /// The layer that writes the log. `level` holds unless RUST_LOG is set.
+    /// Returns the layer that writes the log. `level` applies unless RUST_LOG is set.
     pub fn layer<S: Subscriber + for<'a> LookupSpan<'a>>(self, level: &str) -> Box<dyn Layer<S> + Send + Sync> {
         let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| level.into());
         // A line that cannot be written is dropped. The library would report that on standard error, and panic if it cannot.
@@ -33,7 +33,7 @@ impl LogFlags {
         }
     }
 
-    /// Writes the error that ends the process.
+    /// Logs the fatal error that ends the process.
     pub fn fatal(self, error: impl Display) {
         match self.log_format {
             // Standard error may be closed.

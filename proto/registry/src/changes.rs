@@ -1,4 +1,4 @@
-//! The changes of a model's state. Each function makes the next entry of the log from the state before it.
+//! Changes to a model's state. Each function builds the next log entry from the previous state.
 
 use crate::{Result, rollout};
 use ef_proto::error::{Code, Error};
@@ -11,12 +11,12 @@ const EARLIER_MAX: usize = 32;
 const ALIASES_MAX: usize = 64;
 const REASON_CHARS_MAX: usize = 500;
 
-/// The entry that is being made.
+/// Builds the next entry of a model's change log.
 pub struct Next {
     pub model: String,
     pub number: u32,
     pub at_ms: u64,
-    /// The state before it.
+    /// The model's state before the change.
     pub state: ModelState,
 }
 
@@ -25,13 +25,13 @@ pub fn champion(state: &ModelState) -> Option<u32> {
 }
 
 impl Next {
-    /// The entry, without its author.
+    /// Builds the entry, without its author.
     pub fn entry(self, kind: &str, message: String) -> ModelChange {
         let Next { number, at_ms, state, .. } = self;
         ModelChange { number, at_ms, by: String::new(), kind: kind.into(), message, state: Some(state) }
     }
 
-    /// What a user asks for. The caller has checked that the version exists.
+    /// Builds the entry for a user's request. The caller has checked that the version exists.
     pub fn requested(self, request: &ChangeModelRequest) -> Result<ModelChange> {
         let alias = if request.alias.is_empty() { CHAMPION } else { &request.alias };
         let mut entry = match request.action.as_str() {
@@ -53,10 +53,13 @@ impl Next {
         let state = &mut self.state;
         let before = state.aliases.insert(alias.into(), version).filter(|before| *before != version);
         if state.aliases.len() > ALIASES_MAX {
-            return Err(Error::invalid(format!("model `{}` has {ALIASES_MAX} aliases, the most", self.model)));
+            return Err(Error::invalid(format!(
+                "model `{}` already has the maximum of {ALIASES_MAX} aliases",
+                self.model
+            )));
         }
         let mut message = format!("version {version} is {alias}");
-        message.extend(before.map(|before| format!(" in the place of version {before}")));
+        message.extend(before.map(|before| format!(" instead of version {before}")));
         if alias == CHAMPION {
             state.earlier.extend(before);
             state.earlier.drain(..state.earlier.len().saturating_sub(EARLIER_MAX));
@@ -66,18 +69,18 @@ impl Next {
         Ok(self.entry("PROMOTE", message))
     }
 
-    /// Ends the rollout. Without one, the champion before the present one returns.
+    /// Ends the rollout. If there is none, restores the previous champion.
     pub fn roll_back(mut self) -> Result<ModelChange> {
         let champion = champion(&self.state).unwrap_or_default();
         if let Some(Rollout { candidate, .. }) = self.state.rollout.take() {
-            return Ok(self.entry("ROLLBACK", format!("version {candidate} is taken back, version {champion} stays")));
+            return Ok(self.entry("ROLLBACK", format!("version {candidate} is rolled back, version {champion} stays")));
         }
         let Some(earlier) = self.state.earlier.pop() else {
             let message = format!("model `{}` has no rollout and no earlier champion to go back to", self.model);
             return Err(Error::new(Code::Conflict, message));
         };
         self.state.aliases.insert(CHAMPION.into(), earlier);
-        Ok(self.entry("ROLLBACK", format!("version {champion} is taken back, version {earlier} is champion again")))
+        Ok(self.entry("ROLLBACK", format!("version {champion} is rolled back, version {earlier} is champion again")))
     }
 
     pub fn roll_out(mut self, candidate: u32, plan: RolloutPlan) -> Result<ModelChange> {
@@ -103,8 +106,8 @@ impl Next {
         Ok(self.entry("ROLLOUT", message))
     }
 
-    /// What follows from a version that a job has learned. None: the log has it already. A rollout under way is never
-    /// interrupted, and the first version needs none.
+    /// Builds the entry for a version that a job has learned. Returns `None` if the log already has it. A rollout in
+    /// progress is never interrupted, and the first version needs no rollout.
     pub fn learned(mut self, version: u32, publish: &Publish) -> Result<Option<ModelChange>> {
         if version <= self.state.learned {
             return Ok(None);
@@ -112,7 +115,7 @@ impl Next {
         self.state.learned = version;
         let entry = match (champion(&self.state), &self.state.rollout, publish.action) {
             (None, ..) | (_, None, PublishAction::Promote) => self.promote(CHAMPION, version)?,
-            // A user has promoted it since it was stored.
+            // A user promoted the version after it was stored.
             (Some(champion), ..) if champion == version => return Ok(None),
             (_, None, PublishAction::Rollout) => {
                 self.roll_out(version, rollout::plan(&publish.rollout).map_err(Error::invalid)?)?

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// The share of harmless candidates that may be rolled back.
 const ALPHA: f64 = 0.05;
 
-/// With fewer rows on one side, the difference of the rates is not normally distributed.
+/// With fewer rows for either version, the difference of the rates is not normally distributed.
 pub const ROWS_MIN: u64 = 30;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,15 +30,15 @@ impl Rate {
     }
 }
 
-/// Whether the candidate has a higher rate of bad rows. `harm`: the difference that the test is most sensitive to. `tests`: the
-/// number of guards, which share the error rate.
+/// Whether the candidate has a significantly higher rate of bad rows. `harm` is the difference that the test is most
+/// sensitive to. `tests` is the number of guards, which share the error rate.
 pub fn is_worse(candidate: Rate, champion: Rate, harm: f64, tests: usize) -> bool {
     if candidate.rows.min(champion.rows) < ROWS_MIN || candidate.share() <= champion.share() {
         return false;
     }
     let rows = [candidate.rows as f64, champion.rows as f64];
     let pooled = (candidate.bad as f64 + champion.bad as f64) / (rows[0] + rows[1]);
-    // With rare bad rows a few of them are far more likely than the normal distribution says, so the larger estimate counts.
+    // If bad rows are rare, the normal distribution underestimates how likely a few of them are, so use the larger variance.
     let spread = |share: f64| share * (1.0 - share);
     let apart = spread(candidate.share()) / rows[0] + spread(champion.share()) / rows[1];
     let variance = apart.max(spread(pooled) * (1.0 / rows[0] + 1.0 / rows[1]));
@@ -47,7 +47,7 @@ pub fn is_worse(candidate: Rate, champion: Rate, harm: f64, tests: usize) -> boo
     log_ratio > (tests.max(1) as f64 / ALPHA).ln()
 }
 
-/// The sums by model, version and guard. Of the counts of rollouts, those of the newest one stay.
+/// Sums the tallies by model, version and guard. Rollout counts are kept only for the newest rollout.
 pub fn sum<'a>(tallies: impl IntoIterator<Item = &'a Tally>) -> Vec<Tally> {
     let mut sums: BTreeMap<(&str, u32, &str), Tally> = BTreeMap::new();
     for tally in tallies {
@@ -60,10 +60,10 @@ pub fn sum<'a>(tallies: impl IntoIterator<Item = &'a Tally>) -> Vec<Tally> {
     sums.into_values().collect()
 }
 
-/// Counts rows during the rollout with this id; 0: outside of one.
+/// Adds rows that were counted during the rollout with this id (0: outside any rollout).
 pub fn count(tally: &mut Tally, rollout: u32, rows: i64, bad: i64) {
     (tally.rows, tally.bad) = (tally.rows.saturating_add(rows), tally.bad.saturating_add(bad));
-    // A savepoint may have brought a higher id from another registry.
+    // A restored savepoint may contain a higher rollout id from another registry.
     if rollout != 0 && rollout < tally.rollout {
         tally.rollout = 0;
     }
@@ -86,7 +86,7 @@ mod tests {
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 
-    /// The share of 500 rollouts that are stopped within 60 looks, each after 100 rows of the candidate and 900 of the champion.
+    /// The share of 500 rollouts that are stopped within 60 checks, each after 100 rows of the candidate and 900 of the champion.
     fn rolled_back(candidate: f64, champion: f64) -> f64 {
         let is_stopped = |seed: &u64| {
             let mut chance = SmallRng::seed_from_u64(*seed);

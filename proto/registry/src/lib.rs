@@ -6,8 +6,8 @@
 //! blobs/sha256/9f…                 a file, once
 //! ```
 //!
-//! Objects are only created. Of two writers that take the same number one fails, reads the other's object, and takes the next
-//! number: so the log needs no other consensus. `objects` does the I/O; all other modules are pure.
+//! Objects are never overwritten. If two writers pick the same number, one fails, reads the other's object and picks
+//! the next number, so the log needs no other consensus. `objects` does the I/O; all other modules are pure.
 
 pub mod changes;
 pub mod guard;
@@ -18,7 +18,7 @@ pub mod serving;
 
 pub use objects::{FILE_BYTES_MAX, Registry, sha256};
 
-/// A file travels in parts of this size.
+/// Model files are transferred in parts of this size.
 pub const PART_BYTES: usize = 256 << 10;
 
 type Result<T> = std::result::Result<T, ef_proto::error::Error>;

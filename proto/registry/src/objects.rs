@@ -17,17 +17,17 @@ use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// A larger file is refused: it is held in memory while it is stored or loaded.
+/// Maximum size of a model file, which is held in memory while it is stored or loaded.
 pub const FILE_BYTES_MAX: u64 = 256 << 20;
 
-/// A commit that is repeated after a crash looks for its version among this many of the newest.
+/// A commit that is retried after a crash searches this many of the newest versions for its own.
 const REPEATS_WITHIN: u32 = 100;
 
-/// The most entries of a history, and the versions of a description.
+/// Maximum number of entries in a history, and number of versions in a description.
 const HISTORY_MAX: u32 = 1000;
 const DESCRIBED: u32 = 10;
 
-/// The two numbered series of a model.
+/// Directory names of a model's two numbered series: versions and log entries.
 const VERSIONS: &str = "v";
 const LOG: &str = "log";
 
@@ -38,7 +38,7 @@ pub struct Registry {
     seen: Arc<Mutex<BTreeMap<String, u32>>>,
 }
 
-/// Hexadecimal.
+/// Returns the SHA-256 digest in hexadecimal.
 pub fn sha256(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -65,7 +65,7 @@ async fn hashed(bytes: Bytes) -> Result<String> {
 }
 
 impl Registry {
-    /// `location`: a directory or URL.
+    /// Opens the registry at `location`, a directory or URL.
     pub fn open(location: &str, options: &Options) -> Result<Registry> {
         let root = Root::open(&Location::parse(location)?, options, Patience::Full)?;
         Ok(Registry { root, seen: Arc::default() })
@@ -139,7 +139,7 @@ impl Registry {
         self.version(model, *aliases.get(version).ok_or_else(|| Error::new(Code::NotFound, missing()))?).await
     }
 
-    /// The newest version of a model, which must exist.
+    /// Returns the number of the model's newest version, or an error if the model does not exist.
     async fn check_known(&self, model: &str) -> Result<u32> {
         let last = self.last(model, VERSIONS).await?;
         if last > 0 {
@@ -152,13 +152,13 @@ impl Registry {
         Err(Error::new(Code::NotFound, message))
     }
 
-    /// The file with this sha256, checked.
+    /// Reads the file with this sha256 and verifies its digest.
     pub async fn file(&self, sha256: &str) -> Result<Bytes> {
         let path = blob_path(sha256)?;
         let bytes = self.root.read(&path).await?;
         match hashed(bytes.clone()).await? == sha256 {
             true => Ok(bytes),
-            false => Err(Error::corrupt(format!("`{}` is damaged: it has another sha256", self.root.show(&path)))),
+            false => Err(Error::corrupt(format!("`{}` is damaged: its sha256 does not match", self.root.show(&path)))),
         }
     }
 
@@ -173,7 +173,7 @@ impl Registry {
         }
         let path = blob_path(&version.sha256)?;
         if self.root.create(&path, bytes.clone()).await? == Created::Theirs {
-            // Another content under this name is damage, which the good file repairs.
+            // The existing object has different content, so it is corrupt: replace it with the verified file.
             self.root.delete(&path).await?;
             self.root.create(&path, bytes).await?;
         }
@@ -206,7 +206,7 @@ impl Registry {
         Ok(version)
     }
 
-    /// Stores a learned version once, however often the commit of its checkpoint is repeated, and acts on it once.
+    /// Stores a learned version and applies its publish action exactly once, even if the checkpoint's commit is retried.
     pub async fn publish(&self, version: ModelVersion, bytes: Bytes, publish: &Publish, now_ms: u64) -> Result<u32> {
         let (model, last) = (version.model.clone(), self.last(&version.model, VERSIONS).await?);
         let mut found = None;
@@ -232,7 +232,7 @@ impl Registry {
         Ok(latest)
     }
 
-    /// Replaces an entry by the last one. Where there is no newer one, that is a single request.
+    /// Updates `known` to the log's last entry. Needs only one request if there is no newer entry.
     pub async fn refresh(&self, model: &str, known: &mut ModelChange) -> Result<()> {
         let last = self.last(model, LOG).await?;
         if last > known.number {
@@ -241,7 +241,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Appends the entry that `make` gives, if it gives one. `make` is called again when another writer was first.
+    /// Appends the entry that `make` returns, if any. Calls `make` again if another writer appended first.
     pub async fn append(
         &self,
         model: &str,
@@ -300,7 +300,7 @@ impl Registry {
         let mut all = Vec::new();
         for model in self.models().await? {
             match self.described(&model, 1).await {
-                // Its first version is being stored.
+                // The model's first version is still being stored.
                 Err(error) if error.code == Code::NotFound => {}
                 described => all.push(described?),
             }
@@ -325,7 +325,7 @@ impl Registry {
         Ok(ModelDescription { name: model.into(), versions, change: Some(change), ..ModelDescription::default() })
     }
 
-    /// For a mirror: stores a version under the number that it has at the parent, in the place of another with that number.
+    /// For a mirror: stores a version under its number at the parent, replacing any version with that number.
     pub async fn mirror_version(&self, version: &ModelVersion) -> Result<()> {
         let path = numbered(&version.model, VERSIONS, version.number)?;
         if self.create(&path, version).await? == Created::Theirs {
@@ -337,8 +337,8 @@ impl Registry {
         Ok(())
     }
 
-    /// For a mirror, which has one writer: deletes all but the `newest` versions and entries of each model. The versions that
-    /// `is_needed` names stay too.
+    /// For a mirror, which has a single writer: deletes all but the `newest` versions and log entries of each model.
+    /// Also retains the versions for which `is_needed` returns true.
     pub async fn prune(&self, newest: usize, is_needed: impl Fn(&str, u32) -> bool) -> Result<()> {
         let mut files = BTreeSet::new();
         for model in self.models().await? {

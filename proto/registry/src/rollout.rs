@@ -1,8 +1,8 @@
-//! The rules of a rollout: `step(entry, evidence) -> the next entry`. All of its state is in the model's log, so a coordinator
-//! that starts again goes on in the same stage.
+//! The rules of a rollout: `step(entry, evidence) -> the next entry`. All rollout state is in the model's log, so a
+//! restarted coordinator resumes in the same stage.
 //!
-//! A candidate is taken back as soon as one guard shows harm. It goes to the next stage when the stage has lasted long enough
-//! and each guard has judged enough of its rows. Sites that are away add no rows, and hold nothing back.
+//! A candidate is rolled back as soon as one guard shows harm. It advances to the next stage when the stage has lasted
+//! long enough and each guard has evaluated enough of its rows. Offline sites add no rows and do not block the rollout.
 
 mod options;
 #[cfg(test)]
@@ -19,17 +19,17 @@ use ef_proto::plan::Score;
 use ef_proto::wire::generated::control::{ModelChange, ModelUse, Rollout, RolloutPlan, Stage, Tally};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What jobs and sites report of one model.
+/// The guard counts and uses that jobs and sites report for one model.
 #[derive(Clone, Copy)]
 pub struct Evidence<'a> {
-    /// Sums, as [`guard::sum`](crate::guard::sum) makes them.
+    /// The tallies as summed by [`guard::sum`](crate::guard::sum).
     pub tallies: &'a [Tally],
     pub uses: &'a [ModelUse],
 }
 
 #[derive(Debug, PartialEq)]
 pub enum Step {
-    /// Nothing changes; the text says what the rollout waits for.
+    /// Nothing changes; the string describes what the rollout is waiting for.
     Wait(String),
     Append(Box<ModelChange>),
 }
@@ -38,7 +38,7 @@ pub fn stage(rollout: &Rollout) -> Option<&Stage> {
     rollout.plan.as_ref()?.stages.get(rollout.stage as usize)
 }
 
-/// `version 4 scores for 10% of the keys at sites plant=a (stage 2 of 4)`.
+/// Describes the current stage: `version 4 scores for 10% of the keys at sites plant=a (stage 2 of 4)`.
 pub fn shown(rollout: &Rollout) -> String {
     let Stage { share, sites } = stage(rollout).cloned().unwrap_or_default();
     let sites = match options::share(&sites) {
@@ -55,7 +55,7 @@ pub fn shown(rollout: &Rollout) -> String {
     )
 }
 
-/// Whether a site takes part in the present stage. The top, whose name is empty, takes part only when all sites do.
+/// Whether a site takes part in the current stage. The root coordinator (empty name) takes part only when all sites do.
 pub fn includes(rollout: &Rollout, site: &str, labels: &BTreeMap<String, String>) -> bool {
     match stage(rollout).map_or("", |stage| &stage.sites) {
         "" => true,
@@ -69,7 +69,7 @@ fn site_bucket(rollout: &Rollout, site: &str) -> u32 {
     bucket(rollout.id, hash_bytes(site.as_bytes()))
 }
 
-/// The reason to take the candidate back, if there is one. A site asks this too, of its own counts.
+/// Returns the reason to roll back the candidate, if any. Sites also call this with their local counts.
 pub fn harm(rollout: &Rollout, champion: u32, evidence: Evidence<'_>) -> Option<String> {
     if let Some(refused) = evidence.uses.iter().find(|used| used.refused_rollout == rollout.id) {
         let at = if refused.site.is_empty() { String::new() } else { format!(" at site `{}`", refused.site) };
@@ -78,8 +78,8 @@ pub fn harm(rollout: &Rollout, champion: u32, evidence: Evidence<'_>) -> Option<
     let (plan, guards) = (rollout.plan.as_ref()?, guards(rollout, evidence));
     guards.iter().find_map(|guard| {
         let (new, _) = rates(rollout, rollout.candidate, guard, evidence);
-        // The champion's rows of the same time, so that a change of the data is not blamed on the candidate. A candidate that
-        // has all keys from the start is compared with the champion's past.
+        // Compare with the champion's rows from the same period, so that data drift is not blamed on the candidate. A
+        // candidate that has all keys from the start is compared with the champion's history.
         let (during, ever) = rates(rollout, champion, guard, evidence);
         let has_all = plan.stages.iter().all(|stage| stage.share == BUCKETS);
         let old = if during.rows < ROWS_MIN && has_all { ever } else { during };
@@ -89,7 +89,7 @@ pub fn harm(rollout: &Rollout, champion: u32, evidence: Evidence<'_>) -> Option<
     })
 }
 
-/// Looks at the rollout of `next.state`. None: there is none.
+/// Evaluates the rollout in `next.state`. Returns `None` if there is no rollout.
 pub fn step(mut next: Next, evidence: Evidence<'_>) -> Option<Step> {
     let mut rollout = next.state.rollout.clone()?;
     let RolloutPlan { stages, every_ms, min_rows, holds, .. } = rollout.plan.clone()?;
@@ -113,7 +113,7 @@ pub fn step(mut next: Next, evidence: Evidence<'_>) -> Option<Step> {
     let rows = |guard: &String| (guard.clone(), rates(&rollout, rollout.candidate, guard, evidence).0.rows);
     let judged: BTreeMap<String, u64> = guards(&rollout, evidence).iter().map(rows).collect();
     let is_shadow = stage(&rollout)?.share == 0;
-    // The rows of a shadow reach no query.
+    // In shadow mode the candidate's rows reach no query, so only the built-in guards count them.
     for (guard, rows) in judged.iter().filter(|(guard, _)| !is_shadow || Score::GUARDS.contains(&guard.as_str())) {
         let new = rows.saturating_sub(rollout.judged.get(guard).copied().unwrap_or(0));
         if new < min_rows {
@@ -136,7 +136,8 @@ pub fn step(mut next: Next, evidence: Evidence<'_>) -> Option<Step> {
     append(next.entry("STEP", message), &why)
 }
 
-/// The guards that decide. Those of an earlier stage stay, so that a job that is away for a moment is not forgotten.
+/// Returns the guards that decide the rollout. Guards of earlier stages are kept, so that a briefly unavailable job is
+/// not ignored.
 fn guards(rollout: &Rollout, evidence: Evidence<'_>) -> BTreeSet<String> {
     let named = rollout.plan.iter().flat_map(|plan| &plan.guards);
     let mut guards: BTreeSet<String> = named.chain(rollout.judged.keys()).cloned().collect();
@@ -148,7 +149,7 @@ fn guards(rollout: &Rollout, evidence: Evidence<'_>) -> BTreeSet<String> {
     guards
 }
 
-/// The rate of a version during the rollout, and in all.
+/// Returns a version's bad-row rate during the rollout, and its overall rate.
 fn rates(rollout: &Rollout, version: u32, guard: &str, evidence: Evidence<'_>) -> (Rate, Rate) {
     let found = evidence.tallies.iter().find(|tally| tally.version == version && tally.guard == guard);
     let during = found.filter(|tally| tally.rollout == rollout.id);
@@ -158,8 +159,9 @@ fn rates(rollout: &Rollout, version: u32, guard: &str, evidence: Evidence<'_>) -
     )
 }
 
-/// The buckets that give a stage its share of the connected sites, at least one, and the number of these sites. None: the stage
-/// has them, or names no share. Sites that have taken part stay.
+/// Returns the bucket limit that gives the stage its share of the connected sites (at least one), and the number of
+/// those sites. `None`: the stage already has them, or specifies no share. Sites that have taken part are never
+/// removed.
 fn widened(rollout: &Rollout, evidence: Evidence<'_>) -> Option<(u32, usize)> {
     let share = options::share(&stage(rollout)?.sites)?;
     let connected = evidence.uses.iter().filter(|used| used.scores && !used.site.is_empty() && used.state != "AWAY");

@@ -1,18 +1,18 @@
-//! Which versions a reference means at a place, in a state of its model.
+//! Resolves a model reference to versions, for a given site and model state.
 
 use crate::rollout;
 use ef_proto::model::{CHAMPION, Reference};
 use ef_proto::wire::generated::control::ModelState;
 use std::collections::BTreeMap;
 
-/// A site, or with an empty name the top.
+/// The name and labels of the site that a reference is resolved for. An empty name means the root coordinator.
 #[derive(Clone, Debug, Default)]
 pub struct Place {
     pub site: String,
     pub labels: BTreeMap<String, String>,
 }
 
-/// A [`Served`](ef_proto::model::Served) with numbers in the place of files.
+/// Like [`Served`](ef_proto::model::Served), but with version numbers instead of files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Serving {
     pub champion: Option<u32>,
@@ -22,7 +22,7 @@ pub struct Serving {
 }
 
 impl Serving {
-    /// `place` None: any site, as a coordinator needs it for the sites below it.
+    /// Resolves `reference`. If `place` is `None`, resolves it for any site, as a coordinator must for its child sites.
     pub fn of(reference: &Reference, state: &ModelState, place: Option<&Place>) -> Serving {
         let champion = match reference.version {
             0 => state.aliases.get(&reference.alias).copied(),

@@ -1,16 +1,15 @@
-//! What the state of an operator holds, for people who are about to change or to end its job. Workers count it at each
-//! checkpoint.
+//! A summary of an operator's state, for users who are about to change or end its job. Workers count it at each checkpoint.
 
 use serde::{Deserialize, Serialize};
 use std::fmt::{Display, Formatter, Result};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contents {
-    /// That are open, one for each key: results that are still to come.
+    /// Open windows, counted per key. Their results have not been emitted yet.
     pub windows: u64,
     pub keys: u64,
     pub rows: u64,
-    /// There is more, which was not counted.
+    /// The counts are lower bounds: some of the state was not counted.
     pub at_least: bool,
 }
 
@@ -19,7 +18,7 @@ impl Contents {
         *self == Contents::default()
     }
 
-    /// Together with those of another subtask, which has other keys.
+    /// Adds the counts of another subtask, whose keys are disjoint.
     pub fn with(self, other: Contents) -> Contents {
         Contents {
             windows: self.windows.saturating_add(other.windows),
@@ -30,7 +29,7 @@ impl Contents {
     }
 }
 
-/// `34 open windows of 3 keys`.
+/// Formats the summary, for example as `34 open windows of 3 keys`.
 impl Display for Contents {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         let counted = |number: u64, what: &str| {
@@ -55,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contents_are_told_in_words_that_fit_their_numbers() {
+    fn summary_is_formatted_with_correct_plurals() {
         let cases = [
             ((0, 0, 0, false), "nothing"),
             ((0, 0, 0, true), "some state"),
@@ -71,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn subtasks_have_other_keys() {
+    fn counts_of_subtasks_are_added() {
         let one = Contents { windows: 4, keys: 2, rows: 0, at_least: false };
         let other = Contents { windows: 1, keys: 1, rows: 3, at_least: true };
         assert_eq!(one.with(other), Contents { windows: 5, keys: 3, rows: 3, at_least: true });

@@ -1,4 +1,4 @@
-//! What was encoded is decoded, and damage is an error.
+//! Tests that manifests round-trip and that corruption is detected.
 
 use super::*;
 use proptest::prelude::*;

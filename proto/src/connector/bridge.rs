@@ -1,4 +1,4 @@
-//! `'connector' = 'bridge'`: rows of a site, on their way to the place above it.
+//! `'connector' = 'bridge'`: carries rows from a site to its parent.
 
 use super::options::{OptionError, Options};
 use super::{Opt, units};
@@ -13,10 +13,10 @@ const LOG: &str = "a size of at least 4 mb like '64 mb', '10 gb'";
 const LOG_BYTES_MIN: u64 = 4 << 20;
 const RATE_MIN: u64 = 1 << 10;
 
-const STREAM: Opt = Opt::new("stream", NAME, "Name of the rows, the same at both ends.").required();
-const SITE: Opt = Opt::new("site", NAME, "At the site: whose rows they are.");
+const STREAM: Opt = Opt::new("stream", NAME, "Name of the stream, the same at both ends.").required();
+const SITE: Opt = Opt::new("site", NAME, "At the site: the name of the site that sends the rows.");
 const SITE_ADDRESS: Opt = Opt::new("address", ADDRESS, "At the site: where the table in the cloud listens.");
-const LOG_SIZE: Opt = Opt::new("log.max-size", LOG, "At the site: room for rows that wait.").or("1 gb");
+const LOG_SIZE: Opt = Opt::new("log.max-size", LOG, "At the site: disk space for buffered rows.").or("1 gb");
 const LISTEN: Opt = Opt::new("listen", ADDRESS, "In the cloud: address and port for the sites.");
 const ON_GAP: Opt = Opt::new(
     "on-gap",
@@ -29,17 +29,17 @@ const ON_GAP: Opt = Opt::new(
 pub const OPTIONS: &[&Opt] = &[&STREAM, &SITE, &SITE_ADDRESS, &LOG_SIZE, &LISTEN, &ON_GAP];
 
 pub(super) const OFFLINE_SIZE: Opt =
-    Opt::new("offline.max-size", LOG, "Room at a site for rows that wait for the place above.").or("1 gb");
+    Opt::new("offline.max-size", LOG, "Disk space at a site for rows that are buffered for its parent.").or("1 gb");
 pub(super) const OFFLINE_ON_FULL: Opt = Opt::new(
     "offline.on-full",
     "'wait' or 'drop-oldest'",
-    "What a site does when that room is full: the job waits, or the oldest rows are dropped.",
+    "What a site does when that space is full: the job waits, or the oldest rows are dropped.",
 )
 .or("wait");
 pub(super) const RATE_LIMIT: Opt = Opt::new(
     "link.rate-limit",
     "bytes a second, at least 1 kb, like '64 kb', '1 mb'",
-    "Bytes a second that a site sends at most.",
+    "Maximum bytes per second that a site sends.",
 );
 pub(super) const PRIORITY: Opt =
     Opt::new("link.priority", "'normal' or 'high'", "With high, a site sends these rows before others.").or("normal");
@@ -47,21 +47,21 @@ pub(super) const PRIORITY: Opt =
 /// Largest message of the bridge's protocol, for both ends and for the coordinators that relay it.
 pub const BRIDGE_MESSAGE_BYTES_MAX: usize = 128 << 20;
 
-/// The lower end: rows wait on the site's disk until a checkpoint above has them.
+/// Options of the sending end of a bridge. Rows stay on the site's disk until a checkpoint of the parent covers them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BridgeSink {
-    /// What both ends call the rows.
+    /// Name of the stream, the same at both ends.
     pub stream: String,
     /// Name of the site. Two jobs that write to one table in the cloud need different names.
     pub site: String,
-    /// Where the upper end listens. Empty: the rows go through the worker's own coordinator.
+    /// Listen address of the receiving end. Empty: rows are relayed by the worker's own coordinator.
     pub address: String,
-    /// `'log.max-size'`: room for rows that wait.
+    /// `'log.max-size'`: disk space for buffered rows.
     pub log_bytes: u64,
-    /// When the log is full, its oldest rows go. Else the job waits.
+    /// If set, the oldest rows are dropped when the log is full. Otherwise the job blocks.
     #[serde(default)]
     pub drops_oldest: bool,
-    /// Bytes a second that this process sends at most by all its bridges.
+    /// Maximum bytes per second that this process sends over all its bridges.
     #[serde(default)]
     pub rate_limit: Option<u64>,
     /// This bridge's rows are sent before those of other bridges.
@@ -69,7 +69,7 @@ pub struct BridgeSink {
     pub urgent: bool,
 }
 
-/// Options of a table about the transport of its rows from a site to the place above.
+/// A table's options for sending its rows from a site to the parent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Uplink {
     /// `'offline.max-size'`
@@ -82,29 +82,30 @@ pub struct Uplink {
     pub urgent: bool,
 }
 
-/// The upper end.
+/// Options of the receiving end of a bridge.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BridgeSource {
     pub stream: String,
-    /// Address and port for the sites. Empty: they come through the worker's own service.
+    /// Listen address and port for the sites. Empty: they connect through the worker's own service.
     pub listen: String,
     pub on_gap: BridgeGap,
-    /// `'offline.max-hold'` of the table at the sites: one that is away for longer holds back event time no more. None: no limit.
+    /// `'offline.max-hold'` of the table at the sites: a site that is offline for longer no longer holds back event
+    /// time. `None`: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_hold_ms: Option<u64>,
-    /// Event time waits for these from the start. The leader fills them in when the job is deployed.
+    /// Sites whose watermarks the source waits for from the start. The leader sets them when it deploys the job.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sites: Vec<String>,
-    /// These have no part in the job, or no longer. The leader fills them in when the job is deployed.
+    /// Sites that do not, or no longer, take part in the job. The leader sets them when it deploys the job.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub excluded: Vec<String>,
 }
 
-/// `'on-gap'`: what becomes of the job when rows of a site are gone that it has not read.
+/// `'on-gap'`: what the job does when a site no longer has rows that the job has not read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BridgeGap {
     Fail,
-    /// They are counted as lost.
+    /// Count the missing rows as lost and continue.
     Continue,
 }
 
@@ -119,7 +120,8 @@ impl Uplink {
         })
     }
 
-    /// For a bridge that carries rows of both tables: room for either, and no row is lost of one that does not allow it.
+    /// Merges the options of two tables that share a bridge: the larger log size applies, and rows are dropped only if
+    /// both allow it.
     pub fn with(self, other: Uplink) -> Uplink {
         Uplink {
             log_bytes: self.log_bytes.max(other.log_bytes),
@@ -135,7 +137,7 @@ fn log_bytes(text: &str) -> Option<u64> {
 }
 
 impl BridgeSink {
-    /// Default size of the log for rows that wait for the place above.
+    /// Default size of the log that buffers rows for the parent.
     pub const LOG_BYTES: u64 = 1 << 30;
 
     pub(super) fn parse(options: &mut Options) -> Result<BridgeSink, OptionError> {
@@ -172,7 +174,7 @@ fn name(text: &str) -> Option<String> {
     fits.then(|| text.to_owned())
 }
 
-/// An IP address of loopback, and a port.
+/// Accepts a loopback IP address with a port.
 fn loopback(text: &str) -> Option<String> {
     let (host, port) = text.rsplit_once(':')?;
     let octets: Option<Vec<u8>> = host.split('.').map(|octet| octet.parse().ok()).collect();
@@ -204,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_say_how_their_rows_travel_and_the_bridge_of_several_keeps_to_all() {
+    fn uplink_options_are_parsed_and_merged_for_a_shared_bridge() {
         let parse = |pairs: &[(&str, &str)]| Uplink::parse(&mut options(pairs));
         let dropping = [("offline.max-size", "10 gb"), ("offline.on-full", "drop-oldest"), ("link.rate-limit", "1 mb")];
         let dropping = parse(&dropping).expect("accepted");

@@ -7,15 +7,15 @@ use serde::{Deserialize, Serialize};
 /// A byte order mark in the text overrides the option.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Charset {
-    /// UTF-8, or what the bytes make certain.
+    /// UTF-8, unless the bytes clearly indicate another encoding.
     #[default]
     Auto,
     Utf8,
-    /// In the byte order that its zeros show; without any, little-endian.
+    /// The byte order is detected from the zero bytes; little-endian if there are none.
     Utf16,
     Utf16Le,
     Utf16Be,
-    /// Latin-1 is read as this too, as browsers do: the characters that it adds are control codes there.
+    /// Also used for Latin-1, as in browsers: the characters that Windows-1252 adds are control codes in Latin-1.
     Windows1252,
 }
 
@@ -23,7 +23,7 @@ pub(super) const CHARSET: Opt = Opt::new(
     "charset",
     "'auto', 'utf-8', 'utf-16', 'utf-16le', 'utf-16be', 'windows-1252' or 'latin-1' \
      (others: convert the file, as in iconv -f windows-1250 -t utf-8)",
-    "Encoding of text that is read; with auto it is found out.",
+    "Encoding of the input text; with auto it is detected.",
 )
 .or("auto");
 
@@ -42,7 +42,7 @@ impl Charset {
     }
 }
 
-/// `format`: the name of the format, which its options carry.
+/// Parses the charset option. `format` is the format's name, which prefixes its options.
 pub(super) fn charset(options: &mut Options, format: &str) -> Result<Charset, OptionError> {
     CHARSET.of_format(format).get(options, Charset::parse)
 }

@@ -1,4 +1,4 @@
-//! Options that every table has, whatever its connector is: where bad and late rows go, event time, tiers and sites.
+//! Options that every table has, regardless of its connector: tables for bad and late rows, event time, tiers and sites.
 
 use super::bridge::{OFFLINE_ON_FULL, OFFLINE_SIZE, PRIORITY, RATE_LIMIT};
 use super::options::{OptionError, Options};
@@ -6,33 +6,35 @@ use super::{Opt, Uplink, units};
 use crate::place::{Constraint, Selector, Tier};
 use serde::{Deserialize, Serialize};
 
-const LATE_TABLE: Opt = Opt::new("late.table", "the name of a table", "Table that takes late rows.");
+const LATE_TABLE: Opt = Opt::new("late.table", "the name of a table", "Table that receives late rows.");
 pub(super) const ERROR_TABLE: Opt = Opt::new(
     "error.table",
     "the name of a table",
-    "Table that takes rows that cannot be decoded, in any of the columns table_name, file, line, raw and error.",
+    "Table that receives rows that cannot be decoded, in any of the columns table_name, file, line, raw and \
+     error.",
 );
 const IDLE_TIMEOUT: Opt = Opt::new(
     "scan.watermark.idle-timeout",
     Opt::DURATION,
-    "Event time no longer waits for a source that is silent for so long; SET 'table.exec.source.idle-timeout' unless it is set.",
+    "A source without rows for this long becomes idle and no longer holds back event time; defaults to SET \
+     'table.exec.source.idle-timeout'.",
 );
-/// Time zones and summer time are at most a day apart.
+/// The default is one day, the most that time zones and daylight saving time can differ by.
 const MAX_AHEAD: Opt = Opt::new(
     "watermark.max-ahead",
     "a duration like '1 h', or 'off'",
-    "A row that is further ahead of the clock does not move event time.",
+    "A row that is further ahead of the clock than this does not advance event time.",
 )
 .or("1 d");
 const EMIT_STRATEGY: Opt = Opt::new(
     "scan.watermark.emit.strategy",
     "'on-event' or 'on-periodic'",
-    "Accepted as in Flink, and without effect: event time goes on with each batch of rows.",
+    "Accepted as in Flink, but has no effect: the watermark advances with each batch of rows.",
 );
 const EMIT_GAP: Opt = Opt::new(
     "scan.watermark.emit.on-event.gap",
     Opt::COUNT,
-    "Accepted as in Flink, and without effect: event time goes on with each batch of rows.",
+    "Accepted as in Flink, but has no effect: the watermark advances with each batch of rows.",
 );
 const PARALLELISM: Opt =
     Opt::new("scan.parallelism", Opt::COUNT, "Subtasks that read the table; without it, as many as the job has.");
@@ -44,7 +46,7 @@ const SELECTOR: Opt = Opt::new(
     "Labels of the workers and sites that have the table.",
 );
 const SITE_KEY: Opt =
-    Opt::new("site.key", "the name of a column", "A column each of whose values belongs to one site.");
+    Opt::new("site.key", "the name of a column", "A column in which each value belongs to a single site.");
 const RESIDENCY_COLUMNS: Opt = Opt::new(
     "residency.columns",
     "names of columns like 'name,plate'",
@@ -53,15 +55,15 @@ const RESIDENCY_COLUMNS: Opt = Opt::new(
 const RESIDENCY_ROWS: Opt = Opt::new(
     "residency.min-rows",
     "a number of rows, at least 2",
-    "Aggregates of these columns may leave if they are over so many rows; without it, only counts.",
+    "Aggregates of these columns may leave the tier if they cover this many rows; without it, only counts may.",
 );
 const MAX_HOLD: Opt = Opt::new(
     "offline.max-hold",
     "a duration like '30 min', '1 h'",
-    "How long windows in the cloud wait for a site that is away; without it, until it is back.",
+    "How long windows in the cloud wait for an offline site; without it, until it reconnects.",
 );
 
-/// Options of every table that is read. A table that is written uses `tier`, `site.selector` and `link.priority` of them.
+/// Options of every source table. Sink tables use only `tier`, `site.selector` and `link.priority`.
 pub const OPTIONS: &[&Opt] = &[
     &LATE_TABLE,
     &ERROR_TABLE,
@@ -82,12 +84,13 @@ pub const OPTIONS: &[&Opt] = &[
     &PRIORITY,
 ];
 
-/// Options of a table besides those of its connector.
+/// Table options that do not depend on the connector.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceCommon {
-    /// `'late.table'`: where late rows of window operators over this source go.
+    /// `'late.table'`: the table that receives the late rows of window operators over this source.
     pub late_table: Option<String>,
-    /// `'error.table'`: where undecodable rows go, whole; makes the format skip them, also where it would ignore fields.
+    /// `'error.table'`: the table that receives undecodable rows in full. The format then skips such rows, even if it
+    /// would otherwise set bad fields to NULL.
     pub error_table: Option<String>,
     /// `'scan.watermark.idle-timeout'`. None: never idle.
     pub idle_timeout_ms: Option<u64>,
@@ -95,23 +98,23 @@ pub struct SourceCommon {
     pub max_ahead_ms: Option<u64>,
     /// `'scan.parallelism'`: subtasks of the source. None: as many as the job has.
     pub parallelism: Option<u32>,
-    /// `'tier'` and `'site.selector'`: where the table is.
+    /// `'tier'` and `'site.selector'`: the table's placement.
     pub constraint: Constraint,
-    /// `'site.key'`: a column each of whose values belongs to one site.
+    /// `'site.key'`: a column in which each value belongs to a single site.
     pub site_key: Option<String>,
-    /// `'offline.max-hold'`: a site that is away for longer holds back event time above no more. None: no limit.
+    /// `'offline.max-hold'`: a site that is offline for longer no longer holds back its parent's event time. `None`: no limit.
     pub max_hold_ms: Option<u64>,
-    /// How its rows travel from a site to the place above.
+    /// How the table's rows are sent from a site to its parent.
     pub uplink: Uplink,
     pub residency: Residency,
 }
 
-/// What stays in the tier of a table that is read.
+/// Data residency rules: the columns of a source table whose values must not leave its tier.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Residency {
     /// `'residency.columns'`.
     pub columns: Vec<String>,
-    /// `'residency.min-rows'`: an aggregate of this many rows may leave. None: only a count may.
+    /// `'residency.min-rows'`: an aggregate over this many rows may leave the tier. `None`: only counts may.
     pub min_rows: Option<u64>,
 }
 
@@ -132,7 +135,7 @@ impl Residency {
 }
 
 impl SourceCommon {
-    /// For sinks too: there only the constraint and the priority of the uplink mean anything.
+    /// Also used for sinks, where only the constraint and the uplink priority apply.
     pub fn parse(options: &mut Options) -> Result<SourceCommon, OptionError> {
         let before = options.clone();
         let parsed = SourceCommon::parse_known(options);

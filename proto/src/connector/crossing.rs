@@ -1,25 +1,26 @@
-//! Columns between the parts of a divided job. Each is named by what it is made of, and by the columns of tables that it becomes.
+//! Names of the columns that are sent between the parts of a divided job. A name consists of the column's origin (its
+//! expression) and its targets (the table columns that it is written to).
 //!
-//! A site may hold rows that an older text of the job has made. That text has decided what stands in each column of a table, so
-//! a column is found again by what it becomes, and only else by what it is made of.
+//! A site may still buffer rows that an older revision produced. That revision decided the contents of each table
+//! column, so a column is matched by its targets first, and only otherwise by its origin.
 
 use crate::schema::{Field, Schema};
 
-/// Stands in no name that people write.
+/// A character that does not occur in names written by users.
 const SEPARATOR: char = '\u{1f}';
 
-/// `becomes`: columns of tables, like `totals.n`.
+/// Builds a column name from its origin `made_of` and the target table columns `becomes`, such as `totals.n`.
 pub fn crossing_name<'a>(made_of: &str, becomes: impl IntoIterator<Item = &'a String>) -> String {
     becomes.into_iter().fold(made_of.to_owned(), |name, column| format!("{name}{SEPARATOR}{column}"))
 }
 
-/// What a column is made of, and what it becomes.
+/// Splits a column name into its origin and its target table columns.
 pub fn crossing(name: &str) -> (&str, Vec<&str>) {
     let mut parts = name.split(SEPARATOR);
     (parts.next().unwrap_or_default(), parts.collect())
 }
 
-/// Which column of rows from a site stands for this one.
+/// Returns the index of the column in the schema `sent` by a site that corresponds to `column`.
 pub fn sent_as(column: &Field, sent: &Schema) -> Option<usize> {
     let (made_of, becomes) = crossing(&column.name);
     let those = |is: &dyn Fn(&str, &[&str]) -> bool| -> Vec<usize> {
@@ -45,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn column_is_found_by_what_it_becomes_and_else_by_what_it_is_made_of() {
+    fn column_is_matched_by_target_then_by_origin() {
         use DataType::{Float64, Int32, String};
         let sent = Schema::new(vec![
             column("a", &["o.x", "p.x"], Int32),
@@ -55,14 +56,14 @@ mod tests {
         ]);
         for (made_of, becomes, ty, found) in [
             ("a", vec!["o.x"], Int32, Some(0)),
-            // Two columns have changed places: the old rows keep what the old text has made of them.
+            // Two columns were swapped: old rows keep the targets that the old revision gave them.
             ("b", vec!["o.x"], Int32, Some(0)),
             ("a", vec!["o.y"], Int32, Some(1)),
             ("77aa", vec!["o.y"], Float64, Some(1)),
             ("77aa", vec!["o.z"], Float64, None),
             ("b", vec!["o.new"], Int32, Some(1)),
             ("77aa", vec!["o.new"], Int32, None),
-            // Two values for one column.
+            // Ambiguous: two sent columns match the same column.
             ("77aa", vec!["p.x", "o.y"], Int32, None),
             ("b", vec!["p.x", "o.y"], Int32, Some(1)),
             ("ts", vec![], Int32, Some(3)),

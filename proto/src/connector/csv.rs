@@ -13,30 +13,30 @@ const CHARACTER: &str = "one ASCII character, or '\\t'";
 const HEADER: Opt = Opt::new(
     "header",
     Opt::FLAG,
-    "Each file has a line with the names of its columns; without it, that is found out, and a sink writes none.",
+    "Each file has a line with the column names; without it, this is detected, and a sink writes none.",
 );
 const DELIMITER: Opt = Opt::new(
     "field-delimiter",
     CHARACTER,
-    "Character between fields; without it, that is found out, and a sink writes a comma.",
+    "Character between fields; without it, it is detected, and a sink writes a comma.",
 );
 const DECIMAL: Opt = Opt::new(
     "decimal-separator",
     "'.' or ','",
-    "Character before the fraction of a number; without it, that is found out.",
+    "Character before the fraction of a number; without it, it is detected.",
 );
 const SKIP_LINES: Opt =
-    Opt::new("skip-lines", "a number of lines like '2'", "Lines at the beginning of each file that are passed over.")
+    Opt::new("skip-lines", "a number of lines like '2'", "Number of lines to skip at the beginning of each file.")
         .or("0");
 const NULL_LITERAL: Opt = Opt::new("null-literal", Opt::TEXT, "Text that stands for NULL.");
 const QUOTE: Opt = Opt::new("quote-character", CHARACTER, "Character around fields.").or("\"");
-const DISABLE_QUOTE: Opt = Opt::new("disable-quote-character", Opt::FLAG, "There are no quotes.").or("false");
-const ESCAPE: Opt = Opt::new("escape-character", CHARACTER, "Character before one that stands for itself.");
+const DISABLE_QUOTE: Opt = Opt::new("disable-quote-character", Opt::FLAG, "Disables quoting of fields.").or("false");
+const ESCAPE: Opt = Opt::new("escape-character", CHARACTER, "Character that escapes the next one.");
 const ITEMS: Opt =
     Opt::new("array-element-delimiter", CHARACTER, "Character between the items of an ARRAY or ROW column.").or(";");
-const COMMENTS: Opt = Opt::new("allow-comments", Opt::FLAG, "Lines that begin with # are no rows.").or("false");
+const COMMENTS: Opt = Opt::new("allow-comments", Opt::FLAG, "Lines that begin with # are skipped.").or("false");
 
-/// All options of the format, without its name.
+/// All options of the format, without the format's prefix.
 pub const OPTIONS: &[&Opt] = &[
     &HEADER,
     &DELIMITER,
@@ -64,18 +64,18 @@ pub struct Csv {
     pub null_literal: Option<String>,
     /// `'csv.allow-comments'`: lines that start with `#` are skipped.
     pub comments: bool,
-    /// `'csv.header'`: each file has one; sources find the columns by its names. Default false.
+    /// `'csv.header'`: each file has a header line, by which sources match the columns. Default false.
     pub header: bool,
     #[serde(default)]
     pub reading: CsvReading,
     #[serde(default)]
     pub spelling: Spelling,
-    /// `'csv.array-element-delimiter'`: between the values of an ARRAY or a ROW. None: `;`
+    /// `'csv.array-element-delimiter'`: separates the values of an ARRAY or a ROW. `None` means `;`.
     #[serde(default)]
     pub items: Option<u8>,
 }
 
-/// What a table without options has.
+/// The settings of a table that sets no options.
 impl Default for Csv {
     fn default() -> Csv {
         Csv {
@@ -93,22 +93,22 @@ impl Default for Csv {
     }
 }
 
-/// What only concerns files and messages that are read. The default is what plans of older versions mean.
+/// CSV options that apply only to reading. The default matches the behaviour of plans from older versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CsvReading {
     /// `'csv.charset'`.
     pub charset: Charset,
     /// `'csv.field-delimiter'` is not set: if a comma does not fit, the delimiter is detected in the file.
     pub find_delimiter: bool,
-    /// `'csv.header'` is not set: a first line that holds the table's column names is one.
+    /// `'csv.header'` is not set: a first line that contains the table's column names is treated as a header.
     pub find_header: bool,
-    /// `'csv.skip-lines'`: at the beginning of each file.
+    /// `'csv.skip-lines'`: lines to skip at the beginning of each file.
     pub skip_lines: u32,
     /// `'csv.decimal-separator'`. None: detected in the numbers of the file.
     pub decimal: Option<DecimalMark>,
 }
 
-/// The character before the fraction of a number; the other one groups thousands.
+/// The decimal separator. The other character is the thousands separator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DecimalMark {
     Point,
@@ -191,7 +191,7 @@ pub(super) fn csv(options: &mut Options, schema: &Schema, usage: Use) -> Result<
     Ok(Csv { on_error, delimiter, quote, escape, null_literal, comments, header, reading, spelling, items })
 }
 
-/// Plain values, and arrays and rows of them.
+/// Whether CSV can represent the type: scalars, and arrays and rows of scalars.
 fn csv_holds(ty: &DataType) -> bool {
     match ty {
         DataType::Row(fields) => fields.iter().all(|field| !field.ty.is_nested()),
@@ -200,7 +200,7 @@ fn csv_holds(ty: &DataType) -> bool {
     }
 }
 
-/// One ASCII character, or an escape like `\t`.
+/// Parses one ASCII character, or an escape like `\t`.
 fn byte(text: &str) -> Option<u8> {
     match text.as_bytes() {
         b"\\t" => Some(b'\t'),

@@ -1,39 +1,36 @@
-//! `'connector' = 'datagen'`: Flink's options, and besides `seed`, `fields.X.distinct` and `fields.X.event-time.…`.
+//! `'connector' = 'datagen'`: Flink's options, plus `seed`, `fields.X.distinct` and `fields.X.event-time.…`.
 
 use super::options::{OptionError, Options};
 use super::{Datagen, DatagenField, Opt, units};
 use crate::schema::{DataType, Field, Schema};
 
 pub(super) const ROWS_PER_SECOND: Opt =
-    Opt::new("rows-per-second", Opt::COUNT, "Pace of the rows; without it, as fast as possible.");
-const NUMBER_OF_ROWS: Opt = Opt::new("number-of-rows", Opt::NUMBER, "The table ends after so many rows.");
-pub(super) const SEED: Opt = Opt::new("seed", Opt::NUMBER, "The same seed makes the same rows.").or("0");
-const KIND: Opt = Opt::new(
-    "fields.X.kind",
-    "'random' or 'sequence'",
-    "Whether column X has random values, or whole numbers in a row.",
-)
-.or("random");
+    Opt::new("rows-per-second", Opt::COUNT, "Rate of the rows; without it, as fast as possible.");
+const NUMBER_OF_ROWS: Opt = Opt::new("number-of-rows", Opt::NUMBER, "The table ends after this many rows.");
+pub(super) const SEED: Opt = Opt::new("seed", Opt::NUMBER, "The same seed generates the same rows.").or("0");
+const KIND: Opt =
+    Opt::new("fields.X.kind", "'random' or 'sequence'", "Whether column X has random values, or consecutive integers.")
+        .or("random");
 const START: Opt = Opt::new("fields.X.start", Opt::NUMBER, "First number of a sequence.");
 const END: Opt = Opt::new("fields.X.end", Opt::NUMBER, "Last number of a sequence, after which the table ends.");
-const MIN: Opt = Opt::new("fields.X.min", "a number", "Least random number; without it, the least of the type.");
-const MAX: Opt = Opt::new("fields.X.max", "a number", "Greatest random number; without it, the greatest of the type.");
+const MIN: Opt = Opt::new("fields.X.min", "a number", "Minimum random number; without it, the minimum of the type.");
+const MAX: Opt = Opt::new("fields.X.max", "a number", "Maximum random number; without it, the maximum of the type.");
 const DISTINCT: Opt =
     Opt::new("fields.X.distinct", Opt::COUNT, "How many different values there are; without it, any number.");
 const LENGTH: Opt = Opt::new(
     "fields.X.length",
-    "a whole number from 1 to 1048576",
-    "Length of texts and bytes; of collections it is 3, unless it is set.",
+    "an integer from 1 to 1048576",
+    "Length of strings and bytes, and of collections, for which the default is 3.",
 )
 .or("100");
 const COLLECTION_LENGTH: Opt = LENGTH.or("3");
 const NULL_RATE: Opt = Opt::new("fields.X.null-rate", "a number from 0 to 1", "Share of NULLs.").or("0");
 const MAX_PAST: Opt =
-    Opt::new("fields.X.max-past", Opt::DURATION, "Times are that of the clock, less up to this.").or("0 s");
+    Opt::new("fields.X.max-past", Opt::DURATION, "Times are the current time minus at most this duration.").or("0 s");
 const TIME_START: Opt = Opt::new(
     "fields.X.event-time.start",
     "'now' or a time like '2026-03-14 00:00:00'",
-    "Time of the first row, where times grow with each row.",
+    "Time of the first row, if times increase with each row.",
 )
 .or("now");
 const TIME_STEP: Opt = Opt::new(
@@ -64,7 +61,7 @@ pub const OPTIONS: &[&Opt] = &[
     &TIME_DISORDER,
 ];
 
-/// A string column longer than this in every row is a mistake.
+/// Maximum length of generated values. A larger one is assumed to be a mistake.
 const LENGTH_MAX: u32 = 1 << 20;
 
 impl Datagen {
@@ -74,7 +71,8 @@ impl Datagen {
         let seed = SEED.number(options)?;
         let fields: Vec<_> =
             physical.fields.iter().map(|field| parse_field(options, field)).collect::<Result<_, _>>()?;
-        // As in Flink the shortest sequence ends the source. Kept here, so that pruning its column changes nothing.
+        // As in Flink, the shortest sequence ends the source. The limit is stored here, so that pruning that column
+        // does not change it.
         for field in &fields {
             if let DatagenField::Sequence { start, end } = field {
                 let rows = (*end as i128 - *start as i128 + 1).min(u64::MAX as i128) as u64;
@@ -114,7 +112,7 @@ fn parse_field(options: &mut Options, field: &Field) -> Result<DatagenField, Opt
     Ok(match &field.ty {
         DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => {
             let (low, high) = integer_range(&field.ty);
-            let expected = format!("a whole number from {low} to {high}");
+            let expected = format!("an integer from {low} to {high}");
             let fits = |text: &str| text.trim().parse().ok().filter(|n| (low..=high).contains(n));
             let least = options.parsed(min.key(), &expected, fits)?.unwrap_or(low);
             let most = options.parsed(max.key(), &expected, fits)?.unwrap_or(high);
@@ -153,7 +151,7 @@ fn parse_field(options: &mut Options, field: &Field) -> Result<DatagenField, Opt
             DatagenField::Any { length: own(COLLECTION_LENGTH).get(options, length)?, null_rate }
         }
         DataType::Null | DataType::Boolean | DataType::Interval | DataType::Row(_) => {
-            let length = COLLECTION_LENGTH.default.and_then(length).expect("it is a length");
+            let length = COLLECTION_LENGTH.default.and_then(length).expect("the default is a valid length");
             DatagenField::Any { length, null_rate }
         }
     })
@@ -163,7 +161,7 @@ fn sequence(options: &mut Options, field: &Field) -> Result<DatagenField, Option
     let own = |option: Opt| option.of_column(&field.name);
     let (low, high) = match &field.ty {
         DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => integer_range(&field.ty),
-        // Whole numbers that a float holds exactly.
+        // The range of integers that a float represents exactly.
         DataType::Float32 => (-(1 << 24), 1 << 24),
         DataType::Float64 => (-(1 << 53), 1 << 53),
         DataType::Decimal { precision, scale } => {
@@ -177,7 +175,7 @@ fn sequence(options: &mut Options, field: &Field) -> Result<DatagenField, Option
             return Err(kind.error(options, what));
         }
     };
-    let expected = format!("a whole number from {low} to {high}");
+    let expected = format!("an integer from {low} to {high}");
     let mut bound = |option: &Opt<String>| {
         let text = options.require(option.key(), &expected)?;
         let bound: Option<i64> = units::parse_number(&text);

@@ -1,5 +1,5 @@
-//! Connectors that describe themselves, as a plan carries them. Their options stay text, and the worker that opens one
-//! parses them with the code that checked them: only the connector knows its options.
+//! How a plan represents self-describing connectors. Only the connector knows its options, so they stay strings, and
+//! the worker that opens it parses them with the same code that validated them.
 
 use super::{Changelog, Guarantee};
 use crate::schema::Schema;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Described {
-    /// `'connector'`.
+    /// The value of `'connector'`.
     pub name: String,
     /// The table's options that the connector has read.
     pub options: BTreeMap<String, String>,
@@ -16,16 +16,17 @@ pub struct Described {
     pub columns: Schema,
     /// Names of the columns of its PRIMARY KEY.
     pub primary_key: Vec<String>,
-    /// What stored positions and rows belong to. A running job takes a new text only if this stays. Empty: nothing is stored.
+    /// Identifies the external data that stored positions and rows belong to. A running job accepts a new revision only
+    /// if this is unchanged. Empty: nothing is stored.
     pub identity: String,
-    /// For people, as in `efctl explain`: `postgres 'host/database' readings`.
+    /// A description for users, as in `efctl explain`: `postgres 'host/database' readings`.
     pub text: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DescribedSource {
     pub connector: Described,
-    /// The source comes to an end by itself.
+    /// The source ends by itself.
     pub bounded: bool,
 }
 
@@ -39,6 +40,6 @@ pub struct DescribedSink {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DescribedLookup {
     pub connector: Described,
-    /// Key columns that the options name. Empty: the PRIMARY KEY, or what the rows are joined by.
+    /// Key columns set in the options. Empty: the PRIMARY KEY, or the join keys.
     pub keys: Vec<String>,
 }

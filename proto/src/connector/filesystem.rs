@@ -15,23 +15,20 @@ const FORMAT: Opt = format::FORMAT;
 const COMPRESSION: Opt = Opt::new(
     "compression",
     "'auto', 'none', 'gzip' or 'zstd'",
-    "Compression of the files; auto reads by the ending and writes none.",
+    "Compression of the files; auto reads by file extension and writes uncompressed.",
 )
 .or("auto");
 const MONITOR_INTERVAL: Opt = Opt::new(
     "source.monitor-interval",
     "a duration of at least 1 ms like '500 ms', '5 s'",
-    "How often to look for new files and rows; without it, the table ends with the files that there are.",
+    "How often to look for new files and rows; without it, the table ends after the existing files.",
 );
 const SIZE: &str = "a size of at least 1 kb like '64 kb', '128 mb', '1 gb'";
 const SPLIT_SIZE: Opt =
-    Opt::new("source.split-size", SIZE, "Plain files above this size are read in parts by several subtasks.")
+    Opt::new("source.split-size", SIZE, "Uncompressed files above this size are read in splits by several subtasks.")
         .or("16 mb");
-const ON_TRUNCATED: Opt = Opt::new(
-    "source.on-truncated-archive",
-    "'fail' or 'keep-rows'",
-    "What to do with a compressed file that ends in the middle.",
-);
+const ON_TRUNCATED: Opt =
+    Opt::new("source.on-truncated-archive", "'fail' or 'keep-rows'", "What to do with a truncated compressed file.");
 const ROLLING_SIZE: Opt =
     Opt::new("sink.rolling-policy.file-size", SIZE, "A file is closed when it is this large.").or("128 mb");
 const ROLLING_INTERVAL: Opt = Opt::new(
@@ -51,19 +48,19 @@ pub struct FilesystemSource {
     /// One file, a directory (all files below it whose names start with neither `.` nor `_`), or a glob. Relative to
     /// the working directory of the process that reads.
     pub path: String,
-    /// Some: keep following, looking for new files and new lines this often. None: bounded.
+    /// How often to look for new files and new lines. `None`: the source is bounded.
     pub monitor_interval_ms: Option<u64>,
     pub compression: Compression,
     /// Uncompressed files larger than this are split for parallel reading. `'source.split-size'`, default 16 MiB.
     pub split_bytes: u64,
-    /// `'source.on-truncated-archive'`: whether a compressed file that ends in the middle gives the rows before its end, or
-    /// fails the job. None: it fails a bounded source; a source that follows gives the rows and a warning, because the file
-    /// may still be written.
+    /// `'source.on-truncated-archive'`: whether a truncated compressed file yields the rows before the cut, or fails
+    /// the job. `None`: a bounded source fails; an unbounded source emits the rows and a warning, because the file may
+    /// still be being written.
     #[serde(default)]
     pub keep_truncated: Option<bool>,
 }
 
-/// `'compression'`: by the file's ending (`.gz`, `.zst`) unless named.
+/// `'compression'`: detected from the file extension (`.gz`, `.zst`) unless set explicitly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Compression {
     Auto,
@@ -84,7 +81,7 @@ pub struct FilesystemSink {
     pub compression: Compression,
 }
 
-/// A table in both directions: it may be read by one statement and written by another.
+/// Source and sink options of one table, which one statement may read and another may write.
 pub(super) struct Filesystem {
     pub source: FilesystemSource,
     pub sink: FilesystemSink,

@@ -1,4 +1,4 @@
-//! `'format' = …` and the options of the formats of text; those of messages are in `records`.
+//! `'format' = …` and the options of text formats. The options of message formats are in `records`.
 
 use super::csv::{self, csv};
 use super::json::{check_items, json};
@@ -17,7 +17,7 @@ const WRITTEN: Opt =
 pub(super) const IGNORE_ERRORS: Opt = Opt::new(
     "ignore-parse-errors",
     Opt::FLAG,
-    "A field that cannot be read is NULL, and what is no record is skipped; both are counted.",
+    "An unreadable field becomes NULL, and an invalid record is skipped; both are counted.",
 )
 .or("false");
 
@@ -57,7 +57,7 @@ pub(super) fn sink(options: &mut Options, schema: &Schema, changelog: bool) -> R
     };
     if let Some(key) = json.and_then(Json::only_read) {
         let key = format!("{name}.{key}");
-        let what = format!("option '{key}' is for tables that are read; written are objects in UTF-8, one a row");
+        let what = format!("option '{key}' is for tables that are read; a sink writes one UTF-8 object per row");
         return Err(options.error(&key, what));
     }
     if changelog && !format.writes_changelog() {
@@ -84,22 +84,22 @@ impl Format {
         }
     }
 
-    /// A table that is read in this format is a changelog: its physical columns end with `_op`.
+    /// Whether a source table in this format is a changelog, whose last physical column is `_op`.
     pub const fn reads_changelog(&self) -> bool {
         matches!(self, Format::DebeziumJson(_))
     }
 
-    /// It writes the kinds of rows, and gets them also for rows that are only inserted.
+    /// Whether the format writes row kinds. It then also receives them for insert-only rows.
     pub const fn writes_changelog(&self) -> bool {
         matches!(self, Format::ChangelogJson(_) | Format::DebeziumJson(_))
     }
 
-    /// Fields are known by their places, so none can be left out; else by their names.
+    /// Whether fields are identified by position, so that none can be omitted, rather than by name.
     pub const fn is_positional(&self) -> bool {
         matches!(self, Format::Csv(_) | Format::Raw(_) | Format::Avro(_))
     }
 
-    /// With an error table a bad row is written there whole.
+    /// Skips bad rows entirely. Used with an error table, which receives them in full.
     pub fn skip_errors(&mut self) {
         *self.on_error_mut() = OnError::Skip;
     }
@@ -116,13 +116,14 @@ impl Format {
         }
     }
 
-    /// Whether rows can be the lines of a file.
+    /// Checks that the format can store rows as the lines of a file.
     pub(super) fn check_lines(&self, options: &Options, schema: &Schema) -> Result<(), OptionError> {
         let what = match self {
             Format::Json(_) | Format::Csv(_) | Format::ChangelogJson(_) | Format::DebeziumJson(_) => return Ok(()),
             Format::Raw(_) if matches!(schema.fields[0].ty, DataType::String | DataType::Bytes) => return Ok(()),
             Format::Raw(_) => format!(
-                "option 'format': 'raw' in files is a line a value, and column `{}` is {}, expected STRING or BYTES",
+                "option 'format': 'raw' in files has one value per line, and column `{}` is {}, expected \
+                 STRING or BYTES",
                 schema.fields[0].name, schema.fields[0].ty
             ),
             Format::Protobuf(_) | Format::Avro(_) | Format::AvroConfluent(_) => format!(

@@ -1,9 +1,9 @@
-//! Options whose text is complete only where the connector runs: it names labels of the site (`'mqtt://${site:broker}'`), or
-//! secrets where the connector takes plain values.
+//! Options that can only be resolved where the connector runs, because they reference site labels
+//! (`'mqtt://${site:broker}'`), or secrets where the connector expects plain values.
 //!
-//! The planner parses them with samples in the places of the values, and so learns all else about the table. The plan carries
-//! what was parsed ([`Given`]), and the worker that runs the operator parses it again, with its own values. One that would have
-//! led to another plan is refused there.
+//! The planner parses them with sample values substituted, which determines everything else about the table. The plan
+//! carries the parser's input ([`Given`]), and the worker that runs the operator parses it again with the real values.
+//! The worker rejects a value that would have led to a different plan.
 
 use super::lookup::{LookupConnector, LookupOptions};
 use super::options::{OptionError, Options};
@@ -15,28 +15,28 @@ use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Tried in this order, and then what the error's message says is accepted.
+/// Sample values, tried in this order. After them, the accepted values listed in the error message are tried.
 const SAMPLES: [&str; 4] = ["1", "x", "x:1", "http://x"];
 
-/// No option has so many that are worth a try.
+/// Maximum number of sample values to try for one option.
 const SAMPLES_MAX: usize = 64;
 
-/// The value of a reference, or why there is none.
+/// Resolves a reference to a secret or site label, or returns why it cannot be resolved.
 pub type Values<'a> = &'a dyn Fn(Reference<'_>) -> Result<String, String>;
 
-/// A lookup's connector, its format and what is common to all lookups.
+/// A lookup's connector, its format, and the options common to all lookups.
 pub type Lookup = (LookupConnector, Option<Format>, LookupOptions);
 
-/// What the connector of an operator is parsed from.
+/// The table definition from which a worker parses an operator's connector again, with its own labels and secrets.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Given {
     pub operator: OperatorId,
     pub table: String,
-    /// As they were written.
+    /// The options as written in the SQL.
     pub options: BTreeMap<String, String>,
-    /// Options whose secrets are filled in before they are parsed. The connector itself looks up those of others.
+    /// Options whose secrets are substituted before parsing. The connector itself resolves the secrets of the other options.
     pub revealed: Vec<String>,
-    /// All columns that the connector delivers, or gets.
+    /// All columns that the connector produces or receives.
     pub physical: Schema,
     pub primary_key: Vec<String>,
     /// True for a sink whose rows carry their kind, and for a source whose deleted rows a query asks for.
@@ -64,7 +64,7 @@ impl Given {
         !self.revealed.is_empty() || self.options.values().any(|text| names_site(text))
     }
 
-    /// Labels that the site must have, each with an option that names it.
+    /// The labels that the site must have, each with an option that references it.
     pub fn labels(&self) -> BTreeMap<&str, &str> {
         let mut labels = BTreeMap::new();
         for (option, text) in &self.options {
@@ -77,7 +77,7 @@ impl Given {
         labels
     }
 
-    /// For people: `mqtt url='mqtt://${site:broker}'`.
+    /// Describes the options for users: `mqtt url='mqtt://${site:broker}'`.
     pub fn describe(&self) -> String {
         let connector = self.options.get("connector").map_or("", String::as_str);
         let filled = self.options.iter().filter(|(key, text)| names_site(text) || self.is_revealed(key));
@@ -97,7 +97,7 @@ impl Given {
         LookupConnector::parse(options, &self.physical)
     }
 
-    /// What `parse` makes of the options, with samples for all that is not known here, and the options that it has not taken.
+    /// Runs `parse` with sample values for all unresolved references. Returns its result and the options that it did not consume.
     pub fn sample<T>(
         &mut self,
         parse: impl Fn(&Given, &mut Options) -> Result<T, OptionError>,
@@ -132,7 +132,7 @@ impl Given {
             let key = error.key.clone();
             error.message = error.message.replace(&found(&sampled[&key]), &found(&self.options[&key]));
             if self.hides_secret(&key) {
-                // It is no text that may name secrets, so it gets the value.
+                // The option is not a template that may reference secrets, so substitute the secret's value.
                 sample.first.get_or_insert(error);
                 self.revealed.push(key);
             } else {
@@ -141,7 +141,8 @@ impl Given {
         }
     }
 
-    /// The source with the values of this place. `planned`: with samples. `parse`: as the planner has parsed it.
+    /// Parses the source with this site's values. `planned` is the result with sample values; `parse` is the parser
+    /// that the planner used.
     pub fn source(
         &self,
         planned: &SourceConnector,
@@ -157,7 +158,7 @@ impl Given {
         Ok((connector, format))
     }
 
-    /// As [`Given::source`].
+    /// Like [`Given::source`].
     pub fn sink(
         &self,
         planned: &SinkConnector,
@@ -169,7 +170,7 @@ impl Given {
         Ok((connector, format))
     }
 
-    /// As [`Given::source`].
+    /// Like [`Given::source`].
     pub fn lookup(
         &self,
         planned: (&LookupConnector, &LookupOptions),
@@ -177,7 +178,7 @@ impl Given {
         parse: impl Fn(&Given, &mut Options) -> Result<(LookupConnector, Option<Format>), OptionError>,
     ) -> Result<Lookup, OptionError> {
         let (connector, options) = planned;
-        // A table that says nothing has the job's, which the plan has.
+        // Options that the table does not set default to the job's, which are in the plan.
         let lookup = self.parsed(values, |given, text| {
             let (connector, format) = parse(given, text)?;
             Ok((connector, format, LookupOptions::parse(text, options.capacity, options.timeout_ms)?))
@@ -191,7 +192,7 @@ impl Given {
         values: Values<'_>,
         parse: impl Fn(&Given, &mut Options) -> Result<T, OptionError>,
     ) -> Result<T, OptionError> {
-        // Options with a value that looks like a reference.
+        // Options into which a value was substituted that itself looks like a reference.
         let quoting = RefCell::new(BTreeSet::new());
         let texts = self.texts(&|key, reference| {
             let value = values(reference).map_err(|what| self.error(key, &what))?;
@@ -202,11 +203,10 @@ impl Given {
         })?;
         let mut options = Options::new(&self.table, texts.clone());
         let parsed = parse(self, &mut options);
-        // A value is text. Whoever looks up secrets by himself would take it for more.
+        // Substituted values are literal, but a connector that resolves secrets itself would interpret them as references.
         if let Some(key) = quoting.take().iter().find(|key| options.is_template(key)) {
-            return Err(
-                self.error(key, "a value that is filled in contains '${secret:' or '${site:', which cannot stand here")
-            );
+            return Err(self
+                .error(key, "a value that is filled in contains '${secret:' or '${site:', which is not allowed here"));
         }
         parsed.map_err(|mut error| {
             let key = &error.key;
@@ -222,7 +222,7 @@ impl Given {
         })
     }
 
-    /// All options, with what `value` gives for references in them.
+    /// Returns all options, with references replaced by the result of `value`.
     fn texts(
         &self,
         value: &dyn Fn(&str, Reference<'_>) -> Result<String, OptionError>,
@@ -245,7 +245,7 @@ impl Given {
         self.options.iter().map(|(key, text)| Ok((key.clone(), fill(key, text)?))).collect()
     }
 
-    /// Whether an option names a secret that would not be filled in.
+    /// Whether an option references a secret that would not be substituted.
     fn hides_secret(&self, key: &str) -> bool {
         let secret = |piece: &Piece<'_>| matches!(piece, Piece::Reference(Reference::Secret(_)));
         let text = self.options.get(key).filter(|_| !self.is_revealed(key));
@@ -275,12 +275,12 @@ fn found(text: &str) -> String {
     format!("found '{text}'")
 }
 
-/// The samples of one option.
+/// The sample values to try for one option.
 struct Tried {
     samples: Vec<String>,
-    /// The one that is tried.
+    /// Index of the current sample.
     at: usize,
-    /// What was wrong with the option at first.
+    /// The first error that the option caused.
     first: Option<OptionError>,
 }
 
@@ -295,11 +295,11 @@ impl Tried {
         self.samples[self.at].clone()
     }
 
-    /// Goes on to the next sample. Err: there is none, so the option is wrong with any value.
+    /// Advances to the next sample. Fails if none is left, which means that the option is invalid with any value.
     fn next(&mut self, error: OptionError) -> Result<(), OptionError> {
         let expected = error.message.split_once("expected ").map_or("", |(_, expected)| expected);
         for word in expected.split('\'').skip(1).step_by(2) {
-            // What the message proposes as a reference is not for a value.
+            // Skip references that the message suggests: they are not valid sample values.
             if !word.contains("${") && !self.samples.iter().any(|known| known == word) {
                 self.samples.push(word.to_owned());
             }

@@ -10,11 +10,11 @@ pub(super) const URL: Opt =
         .required();
 pub(super) const HEADERS: Opt = Opt::new("headers.NAME", Opt::TEXT, "A header of each request.");
 pub(super) const FORMAT: Opt = format::FORMAT.accepting("'json'");
-pub(super) const CONNECT: Opt = Opt::new("connect.timeout", Opt::DURATION, "Longest wait for a connection.").or("10 s");
+pub(super) const CONNECT: Opt = Opt::new("connect.timeout", Opt::DURATION, "Timeout for connecting.").or("10 s");
 pub(super) const REQUEST: Opt = Opt::new(
     "request.timeout",
     Opt::DURATION,
-    "Longest wait for an answer, of one attempt; where the table is looked up 10 s, unless it is set.",
+    "Timeout for the response to one attempt; for lookups the default is 10 s.",
 )
 .or("30 s");
 pub(super) const LOOKUP_REQUEST: Opt = REQUEST.or("10 s");
@@ -43,8 +43,8 @@ const SECRET: [&str; 3] = ["authorization", "proxy-authorization", "cookie"];
 /// Headers that the HTTP client sets itself.
 const OWN: [&str; 4] = ["content-length", "transfer-encoding", "host", "connection"];
 
-/// `'url'`, without a user. It may contain secrets, or be one secret as a whole, which the worker checks then. `{…}` contains
-/// the name of a column, which may be any text.
+/// Parses `'url'`, which must not contain a user. It may contain secrets, or be a single secret, which the worker then
+/// checks. `{…}` encloses a column name, which may be any string.
 pub(super) fn url(options: &mut Options, option: &Opt) -> Result<Template, OptionError> {
     let url = option.template(options)?.ok_or_else(|| option.missing(options))?;
     let text = url.as_str();
@@ -65,10 +65,10 @@ pub(super) fn url(options: &mut Options, option: &Opt) -> Result<Template, Optio
     if whole || url.is_only_reference() { Ok(url) } else { Err(option.unaccepted(options, text)) }
 }
 
-/// `'headers.<name>'` or `'http.header.<name>'`.
+/// Parses `'headers.<name>'` and `'http.header.<name>'`.
 pub(super) fn headers(options: &mut Options) -> Result<Vec<(String, Template)>, OptionError> {
     let mut headers = Vec::new();
-    // The second one is Flink's.
+    // The second prefix is Flink's.
     for prefix in [HEADERS.name.trim_end_matches("NAME"), "http.header."] {
         for (name, _) in options.clone().with_prefix(prefix) {
             let key = format!("{prefix}{name}");
@@ -77,7 +77,7 @@ pub(super) fn headers(options: &mut Options) -> Result<Vec<(String, Template)>, 
             }
             let lower = name.to_ascii_lowercase();
             if OWN.contains(&lower.as_str()) {
-                let what = format!("option '{key}': the header '{name}' follows from the request, expected another");
+                let what = format!("option '{key}': the header '{name}' is set automatically, expected another");
                 return Err(options.error(&key, what));
             }
             let secret = SECRET.contains(&lower.as_str());
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_of_http_and_has_no_user_which_is_not_repeated() {
+    fn url_must_be_http_and_its_user_is_never_echoed() {
         for (text, expected) in [
             ("https://host", None),
             ("http://host/a@b?c=d@e", None),
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_have_two_spellings_and_who_we_are_is_a_secret() {
+    fn headers_have_two_prefixes_and_credentials_must_be_secrets() {
         let mut given = options(&[
             ("headers.Authorization", "Bearer ${secret:token}"),
             ("http.header.X-Plant", "a"),

@@ -1,6 +1,6 @@
-//! `'connector' = 'http'` of a table that is written: batches of rows are sent to a web service (a webhook).
+//! `'connector' = 'http'` as a sink: sends batches of rows to a web service (a webhook).
 //!
-//! Rows are delivered at least once: a request whose answer got lost is sent again, under the same idempotency key.
+//! Delivery is at least once: a request whose response was lost is sent again with the same idempotency key.
 
 use super::option::word_in_any_case;
 use super::options::{OptionError, Options};
@@ -15,40 +15,42 @@ pub(super) const METHOD: Opt = Opt::new("method", "'POST' or 'PUT'", "Method of 
 pub(super) const BATCH_FORMAT: Opt = Opt::new(
     "sink.batch.format",
     "'array' or 'lines'",
-    "How the rows of a request are written: as a JSON array, or a row a line. The only row of a batch of 1 stands alone.",
+    "How the rows of a request are written: as a JSON array, or one row per line. With batches of 1, the \
+     body is the row itself.",
 )
 .or("array");
 pub(super) const BATCH_ROWS: Opt =
-    Opt::new("sink.batch.max-rows", Opt::COUNT, "A request is sent when so many rows wait.").or("500");
+    Opt::new("sink.batch.max-rows", Opt::COUNT, "A request is sent when this many rows are buffered.").or("500");
 pub(super) const BATCH_BYTES: Opt = Opt::new(
     "sink.batch.max-bytes",
     "a size from 1 byte to 64 mb like '256 kb', '1 mb'",
-    "A request is sent when the rows that wait are this large.",
+    "A request is sent when the buffered rows reach this size.",
 )
 .or("1 mb");
 pub(super) const BATCH_INTERVAL: Opt =
-    Opt::new("sink.batch.interval", Opt::DURATION, "A request is sent after this time; '0 s': not by time.").or("1 s");
+    Opt::new("sink.batch.interval", Opt::DURATION, "A request is sent after this time; '0 s' disables the timer.")
+        .or("1 s");
 pub(super) const MAX_RETRIES: Opt = Opt::new(
     "sink.max-retries",
-    "a whole number, or nothing to try for ever",
+    "an integer, or nothing to retry forever",
     "How often a batch is sent again after a failure; without it there is no limit.",
 );
 pub(super) const ON_CLIENT_ERROR: Opt = Opt::new(
     "sink.on-client-error",
     "'fail' or 'drop'",
-    "What an answer 4xx does: fails the job, or drops the rows, which are counted and logged.",
+    "What a 4xx response does: fails the job, or drops the rows, which are counted and logged.",
 )
 .or("fail");
 pub(super) const IDEMPOTENCY_HEADER: Opt = Opt::new(
     "sink.idempotency-header",
     "the name of a header, or '' for none",
-    "Header with a key that a repeated request has again.",
+    "Header with a key that stays the same when a request is retried.",
 )
 .or("Idempotency-Key");
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct HttpSink {
-    /// Without a user; may name secrets, as the addresses of chat services are secrets themselves.
+    /// Contains no user. May reference secrets, because the webhook URLs of chat services are themselves secret.
     pub url: Template,
     pub method: HttpMethod,
     pub body: HttpBody,
@@ -56,11 +58,11 @@ pub struct HttpSink {
     pub headers: Vec<(String, Template)>,
     /// `'sink.batch.max-rows'`.
     pub batch_rows: u64,
-    /// `'sink.batch.max-bytes'`; a row that is larger goes alone.
+    /// `'sink.batch.max-bytes'`. A larger row is sent in its own request.
     pub batch_bytes: u64,
-    /// `'sink.batch.interval'`; 0: only by rows, bytes and at checkpoints.
+    /// `'sink.batch.interval'`. 0: flush only by row count, by size and at checkpoints.
     pub batch_interval_ms: u64,
-    /// `'sink.max-retries'` of one request. None: for ever, with back-pressure.
+    /// `'sink.max-retries'` per request. `None`: retry forever, with backpressure.
     pub max_retries: Option<u32>,
     pub on_client_error: OnClientError,
     /// `'sink.idempotency-header'`; None: there is no such header.
@@ -76,22 +78,22 @@ pub enum HttpMethod {
     Put,
 }
 
-/// `'sink.batch.format'`: how the rows of a batch make a body.
+/// `'sink.batch.format'`: how a batch of rows is encoded as a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HttpBody {
     /// `[{…},{…}]`
     Array,
-    /// A row a line.
+    /// One row per line.
     Lines,
-    /// The row itself: with `'sink.batch.max-rows' = '1'`.
+    /// The single row itself, if `'sink.batch.max-rows' = '1'`.
     Row,
 }
 
-/// `'sink.on-client-error'`: what a request that the service refuses (4xx other than 408 and 429) does.
+/// `'sink.on-client-error'`: how to handle a request that the service rejects (4xx other than 408 and 429).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OnClientError {
     Fail,
-    /// Its rows are left out, counted as dropped and logged.
+    /// Drop the request's rows, count them and log them.
     Drop,
 }
 
@@ -136,7 +138,7 @@ impl HttpSink {
             connect_timeout_ms: http::CONNECT.timeout_ms(options)?,
             request_timeout_ms: http::REQUEST.timeout_ms(options)?,
         };
-        // What concerns this table where it is looked up is checked there.
+        // Skip the lookup options: they are checked when the table is used for lookups.
         options.with_prefix("lookup.");
         Ok((sink, format))
     }

@@ -24,7 +24,7 @@ const RECORDS: Opt = Opt::new(
 const ITEMS: Opt = Opt::new(
     "items",
     "names of columns like 'ts, value'",
-    "The columns of a row that is an array, in the order of its items; an empty name passes over an item.",
+    "The columns of a row that is an array, in the order of its items; an empty name skips an item.",
 );
 const SENML: Opt = Opt::new("senml", Opt::FLAG, "Reads SenML packs (RFC 8428).").or("false");
 const NAN: Opt = Opt::new(
@@ -34,7 +34,7 @@ const NAN: Opt = Opt::new(
 )
 .or("fail");
 
-/// All options of the format, without its name.
+/// All options of the format, without the format's prefix.
 pub const OPTIONS: &[&Opt] = &[
     &IGNORE_ERRORS,
     &FAIL_ON_MISSING,
@@ -47,31 +47,30 @@ pub const OPTIONS: &[&Opt] = &[
     &EPOCH_UNIT,
     &TIMESTAMPS,
 ];
-/// All options of `changelog-json`, without its name.
+/// All options of `changelog-json`, without the format's prefix.
 pub const CHANGELOG_OPTIONS: &[&Opt] =
     &[&IGNORE_ERRORS, &FAIL_ON_MISSING, &CHARSET, &DATE_ORDER, &EPOCH_UNIT, &TIMESTAMPS];
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Json {
     pub on_error: OnError,
-    /// `'json.timestamp-format.standard'`: how timestamps are written. Reading takes both, and more.
+    /// `'json.timestamp-format.standard'`: how timestamps are written. Reading accepts both formats, and others.
     pub timestamps: TimestampFormat,
     #[serde(default)]
     pub spelling: Spelling,
-    /// `'json.charset'` of text that is read.
+    /// `'json.charset'`: the encoding of the input.
     #[serde(default)]
     pub charset: Charset,
-    /// `'json.records' = '$.readings[*]'`: the keys on the way to the rows; empty: a message is a row, or an array of
-    /// them.
+    /// `'json.records' = '$.readings[*]'`: the path of keys to the rows. Empty: a message is a row, or an array of rows.
     #[serde(default)]
     pub records: Vec<String>,
-    /// `'json.items'`: the column of each item of a row that is an array. Empty: rows are objects.
+    /// `'json.items'`: for rows that are arrays, the column of each item. Empty: rows are objects.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub items: Vec<String>,
-    /// `'json.senml'`: names, times, units and values of SenML packs come resolved.
+    /// `'json.senml'`: read SenML packs, with their names, times, units and values resolved.
     #[serde(default)]
     pub senml: bool,
-    /// `'json.nan'`: what `NaN` and `Infinity` without quotes become, which are no JSON. None: errors.
+    /// `'json.nan'`: how to read unquoted `NaN` and `Infinity`, which are not valid JSON. `None`: as errors.
     #[serde(default)]
     pub non_finite: Option<NonFinite>,
     /// `'json.fail-on-missing-field'`: a field that is missing is an error, and not NULL.
@@ -82,7 +81,7 @@ pub struct Json {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NonFinite {
     Null,
-    /// The number that FLOAT and DOUBLE have for them.
+    /// Read them as the corresponding FLOAT or DOUBLE value.
     Keep,
 }
 
@@ -91,11 +90,11 @@ pub enum TimestampFormat {
     /// `2026-03-14 06:59:00.273`
     #[default]
     Sql,
-    /// `2026-03-14T06:59:00.273` (`Z` behind TIMESTAMP_LTZ)
+    /// `2026-03-14T06:59:00.273` (followed by `Z` for TIMESTAMP_LTZ)
     Iso8601,
 }
 
-/// `format`: the name of the format, which its options carry.
+/// Parses the JSON options. `format` is the format's name, which prefixes its options.
 pub(super) fn json(options: &mut Options, format: &str) -> Result<Json, OptionError> {
     let on_error = on_error(options, format)?;
     let timestamps = TIMESTAMPS
@@ -110,12 +109,12 @@ pub(super) fn json(options: &mut Options, format: &str) -> Result<Json, OptionEr
         needs_all,
         ..Json::default()
     };
-    // The others have a form of their own.
+    // The changelog formats have a fixed message structure.
     if format == "json" { form(options, json) } else { Ok(json) }
 }
 
 impl Json {
-    /// The name of an option that is set and only affects reading. A table that is written refuses it.
+    /// Returns the name of an option that is set and only affects reading. A sink table rejects such an option.
     pub(super) fn only_read(&self) -> Option<&'static str> {
         match self {
             Json { charset, .. } if !matches!(charset, Charset::Auto | Charset::Utf8) => Some(CHARSET.name),
@@ -127,7 +126,7 @@ impl Json {
     }
 }
 
-/// Refuses a name in `'json.items'` that is no column, or stands twice.
+/// Rejects a name in `'json.items'` that is not a column, or occurs twice.
 pub(super) fn check_items(options: &mut Options, json: &Json, schema: &Schema) -> Result<(), OptionError> {
     for (at, name) in json.items.iter().enumerate().filter(|(_, name)| !name.is_empty()) {
         if schema.index_of(name).is_none() || json.items[..at].contains(name) {
@@ -138,7 +137,7 @@ pub(super) fn check_items(options: &mut Options, json: &Json, schema: &Schema) -
     Ok(())
 }
 
-/// What a message is made of.
+/// Parses the options that describe the structure of a message.
 fn form(options: &mut Options, json: Json) -> Result<Json, OptionError> {
     let own = |option: Opt| option.of_format("json");
     let records = own(RECORDS).read(options, path)?.unwrap_or_default();

@@ -1,8 +1,8 @@
-//! What a Kafka source and a Kafka sink share: the brokers, and the `properties.*` of a table's options.
+//! Options shared by the Kafka source and sink: the brokers and the `properties.*` of a table.
 //!
-//! Properties pass through a list of what is known and harmless, under Java's names and librdkafka's; each is kept
-//! under librdkafka's. Nothing on it names a file, loads code or takes over what the engine decides (offsets,
-//! transactions, who reads which partition). Passwords and keys are references to secrets.
+//! Properties are checked against an allowlist, which accepts the names of both the Java client and librdkafka, and are
+//! stored under librdkafka's name. No allowed property names a file, loads code or overrides what the engine controls
+//! (offsets, transactions, partition assignment). Passwords and keys are references to secrets.
 
 use super::options::{OptionError, Options, distance};
 use super::{Opt, format, kafka_sink as sink, kafka_source as source, parse_duration_ms};
@@ -26,7 +26,7 @@ const BOOTSTRAP: Opt = Opt::new(
 const CLIENT: Opt = Opt::new(
     "properties.NAME",
     Opt::TEXT,
-    "A property of the client, such as linger.ms, under the name that it has in Java.",
+    "A property of the client, such as linger.ms, under its name in the Java client.",
 );
 pub(super) const FORMAT: Opt =
     Opt { help: "Format of the record's value; value.format is the same.", ..format::FORMAT };
@@ -45,13 +45,10 @@ const UPSERT_KEY_FORMAT: Opt = KEY_FORMAT.required();
 pub(super) const KEY_FIELDS: Opt = Opt::new(
     "key.fields",
     "names of columns like 'device;line'",
-    "Columns of the key, in the order in which its format has them.",
+    "Columns of the key, in the order of the key's format.",
 );
-pub(super) const KEY_PREFIX: Opt = Opt::new(
-    "key.fields-prefix",
-    Opt::TEXT,
-    "Text that the names of the key's columns begin with in the table, and not in the key.",
-);
+pub(super) const KEY_PREFIX: Opt =
+    Opt::new("key.fields-prefix", Opt::TEXT, "Prefix that the key's columns have in the table, but not in the key.");
 pub(super) const VALUE_FIELDS: Opt =
     Opt::new("value.fields-include", "'ALL' or 'EXCEPT_KEY'", "Whether the value has the key's columns, too.")
         .or("ALL");
@@ -109,16 +106,16 @@ pub const UPSERT_OPTIONS: &[&Opt] = &[
     &sink::ALLOW_REWIND,
 ];
 
-/// How a Kafka cluster is reached.
+/// Brokers and client properties for connecting to a Kafka cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct KafkaClient {
     /// `host:port`, separated by commas.
     pub bootstrap: String,
-    /// Under librdkafka's names, in order of the names, none twice.
+    /// Properties under librdkafka's names, sorted by name, without duplicates.
     pub properties: Vec<(String, Template)>,
 }
 
-/// Which clients a property is for.
+/// The kind of Kafka client that a property applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum For {
     Both,
@@ -126,7 +123,7 @@ pub enum For {
     Producer,
 }
 
-/// What a property's value must look like.
+/// The accepted values of a property.
 #[derive(Clone, Copy)]
 enum Value {
     Text,
@@ -134,12 +131,12 @@ enum Value {
     Boolean,
     /// One of these words, in any letter case; stored as it is written here.
     OneOf(&'static [&'static str]),
-    /// Named, never written out.
+    /// A reference to a secret, never its value.
     Secret,
 }
 
 struct Property {
-    /// In the table's options.
+    /// The name in the table's options.
     name: &'static str,
     /// librdkafka's name.
     to: &'static str,
@@ -155,7 +152,7 @@ const fn same(name: &'static str, of: For, value: Value) -> Property {
     Property { name, to: name, of, value }
 }
 
-/// Sorted by what they are about.
+/// The allowed properties, grouped by topic.
 const PROPERTIES: &[Property] = &[
     same("client.id", For::Both, Value::Text),
     same("client.rack", For::Consumer, Value::Text),
@@ -186,7 +183,7 @@ const PROPERTIES: &[Property] = &[
     same("ssl.endpoint.identification.algorithm", For::Both, Value::OneOf(&["https", "none"])),
     same("ssl.cipher.suites", For::Both, Value::Text),
     same("enable.ssl.certificate.verification", For::Both, Value::Boolean),
-    // Times and sizes of connections.
+    // Connection timeouts and buffer sizes.
     same("socket.timeout.ms", For::Both, Value::Number),
     property("request.timeout.ms", "socket.timeout.ms", For::Both, Value::Number),
     same(API_TIMEOUT, For::Both, Value::Number),
@@ -203,7 +200,7 @@ const PROPERTIES: &[Property] = &[
     same("retry.backoff.max.ms", For::Both, Value::Number),
     same(METADATA_AGE, For::Both, Value::Number),
     same(METADATA_REFRESH, For::Both, Value::Number),
-    // Reading.
+    // Consumer properties.
     same("isolation.level", For::Consumer, Value::OneOf(&["read_committed", "read_uncommitted"])),
     same("check.crcs", For::Consumer, Value::Boolean),
     same("fetch.min.bytes", For::Consumer, Value::Number),
@@ -216,7 +213,7 @@ const PROPERTIES: &[Property] = &[
     property("fetch.message.max.bytes", "max.partition.fetch.bytes", For::Consumer, Value::Number),
     same("queued.min.messages", For::Consumer, Value::Number),
     same("queued.max.messages.kbytes", For::Consumer, Value::Number),
-    // Writing.
+    // Producer properties.
     same("acks", For::Producer, Value::OneOf(&["all", "-1", "0", "1"])),
     same("compression.type", For::Producer, Value::OneOf(&["none", "gzip", "snappy", "lz4", "zstd"])),
     same("compression.level", For::Producer, Value::Number),
@@ -233,26 +230,26 @@ const PROPERTIES: &[Property] = &[
     same("queue.buffering.max.messages", For::Producer, Value::Number),
 ];
 
-/// So often Java's client asks for the topics' leaders. librdkafka only forgets them by it and asks by its own
-/// property, which allows an hour at most.
+/// The interval at which the Java client refreshes partition leaders. In librdkafka this property only expires them;
+/// refreshing has its own property, which allows at most an hour.
 const METADATA_AGE: &str = "metadata.max.age.ms";
 const METADATA_REFRESH: &str = "topic.metadata.refresh.interval.ms";
 const METADATA_REFRESH_MAX_MS: u64 = 3_600_000;
 
-/// Java's limit for calls that wait for a broker; librdkafka takes it with each call.
+/// The Java client's timeout for calls that wait for a broker. librdkafka takes it as an argument of each call.
 pub const API_TIMEOUT: &str = "default.api.timeout.ms";
 
-/// A source's; a table that is written may have them too, where they mean nothing.
+/// Source-only properties. A sink table may have them too, but they are ignored.
 const OF_SOURCES: [Opt; 2] = [source::GROUP, source::RESET];
 
-/// Properties that people try, and what to do instead.
+/// Rejected properties that users commonly try, each with what to do instead.
 const REFUSED: &[(&str, &str)] = &[
     ("enable.auto.commit", "offsets are kept in checkpoints and committed to the group when one completes"),
     ("auto.commit.interval.ms", "offsets are kept in checkpoints and committed to the group when one completes"),
     ("enable.auto.offset.store", "offsets are kept in checkpoints and committed to the group when one completes"),
-    ("partition.assignment.strategy", "the engine deals partitions to its subtasks"),
-    ("group.instance.id", "the engine deals partitions to its subtasks"),
-    ("group.protocol", "the engine deals partitions to its subtasks"),
+    ("partition.assignment.strategy", "the engine assigns partitions to its subtasks"),
+    ("group.instance.id", "the engine assigns partitions to its subtasks"),
+    ("group.protocol", "the engine assigns partitions to its subtasks"),
     ("partition.discovery.interval.ms", "use 'scan.topic-partition-discovery.interval'"),
     ("enable.partition.eof", "the engine sets it"),
     ("enable.idempotence", "it follows from 'sink.delivery-guarantee'"),
@@ -278,8 +275,8 @@ const REFUSED: &[(&str, &str)] = &[
 ];
 
 impl KafkaClient {
-    /// Takes `properties.bootstrap.servers` and every other `properties.*`. What only a source has
-    /// (`properties.group.id`, `properties.auto.offset.reset`) it takes before; for others it means nothing.
+    /// Consumes `properties.bootstrap.servers` and every other `properties.*`. A source consumes its own properties
+    /// (`properties.group.id`, `properties.auto.offset.reset`) beforehand; other callers ignore them.
     pub fn parse(options: &mut Options) -> Result<KafkaClient, OptionError> {
         let bootstrap = BOOTSTRAP.get(options, brokers)?;
         let mut properties: Vec<(String, Template)> = Vec::new();
@@ -289,8 +286,7 @@ impl KafkaClient {
             }
             for (to, value) in translate(options, &name, &text)? {
                 if properties.iter().any(|(known, _)| *known == to) {
-                    let what =
-                        format!("option '{PREFIX}{name}' says again what another name of '{to}' says, expected one");
+                    let what = format!("option '{PREFIX}{name}' duplicates another name of '{to}', expected one");
                     return Err(options.error(&format!("{PREFIX}{name}"), what));
                 }
                 properties.push((to, value));
@@ -313,7 +309,7 @@ impl KafkaClient {
         self.properties.iter().find(|(known, _)| known == name).map(|(_, value)| value)
     }
 
-    /// What librdkafka is to be told for a consumer, respectively a producer.
+    /// The librdkafka properties for a consumer or a producer.
     pub fn properties_for(&self, client: For) -> impl Iterator<Item = (&str, &Template)> {
         self.properties.iter().filter_map(move |(name, value)| {
             let of = PROPERTIES.iter().find(|property| property.to == name).map_or(For::Both, |property| property.of);
@@ -327,7 +323,7 @@ impl KafkaClient {
         named(API_TIMEOUT).or_else(|| named("socket.timeout.ms"))
     }
 
-    /// What belongs together is there together.
+    /// Checks that the security protocol and the SASL and SSL properties are consistent.
     fn check(&self, options: &Options) -> Result<(), OptionError> {
         let protocol = self.get("security.protocol").map_or("plaintext", Template::as_str);
         let sasl = protocol.starts_with("sasl_");
@@ -364,7 +360,7 @@ impl KafkaClient {
     }
 }
 
-/// `host:port` each; what is between them tidied up.
+/// Parses a list of `host:port` and normalizes its separators.
 fn brokers(text: &str) -> Option<String> {
     let tidy: Option<Vec<&str>> = text
         .split(',')
@@ -380,7 +376,7 @@ fn brokers(text: &str) -> Option<String> {
     tidy.map(|brokers| brokers.join(","))
 }
 
-/// One property under librdkafka's name; a login's two.
+/// Translates a property to librdkafka's name. A JAAS login becomes two properties.
 fn translate(options: &Options, name: &str, text: &str) -> Result<Vec<(String, Template)>, OptionError> {
     let key = format!("{PREFIX}{name}");
     let Some(property) = PROPERTIES.iter().find(|property| property.name == name) else {
@@ -396,19 +392,19 @@ fn translate(options: &Options, name: &str, text: &str) -> Result<Vec<(String, T
         }
         Value::Secret | Value::Text => Ok(vec![(property.to.to_owned(), template)]),
         Value::Number => {
-            // Java's are plain numbers; a duration is what a person of SQL would write.
+            // The Java client takes plain numbers; also accept a duration, which SQL users would write.
             let number = text.trim().parse::<u64>().ok();
             let number = number.or_else(|| name.ends_with(".ms").then(|| parse_duration_ms(text)).flatten());
             match number {
                 Some(number) => one(&number.to_string()),
-                None => Err(options.unaccepted(&key, text, "a whole number")),
+                None => Err(options.unaccepted(&key, text, "an integer")),
             }
         }
         Value::Boolean => match super::parse_boolean(text) {
             Some(value) => one(if value { "true" } else { "false" }),
             None => Err(options.unaccepted(&key, text, "'true' or 'false'")),
         },
-        // In Java's client an empty text disables the check of the host's name.
+        // In the Java client, an empty string disables hostname verification.
         Value::OneOf(_) if name == "ssl.endpoint.identification.algorithm" && text.is_empty() => one("none"),
         Value::OneOf(values) => match values.iter().find(|value| value.eq_ignore_ascii_case(text.trim())) {
             Some(value) => one(value),
@@ -422,11 +418,11 @@ fn translate(options: &Options, name: &str, text: &str) -> Result<Vec<(String, T
 
 fn jaas_templates(options: &Options, key: &str, template: Template) -> Result<Vec<(String, Template)>, OptionError> {
     if template.is_only_reference() {
-        // The worker looks into it.
+        // The whole value is a secret, which the worker parses.
         return Ok(vec![("sasl.jaas.config".into(), template)]);
     }
     let login = parse_jaas(template.as_str());
-    // What was found is not repeated: it may hold a password.
+    // Do not echo the value in the error: it may contain a password.
     let (username, password) = login.map_err(|what| options.error(key, format!("option '{key}': {what}")))?;
     let part =
         |text: &str| Template::parse(text).map_err(|error| options.error(key, format!("option '{key}': {error}")));
@@ -438,8 +434,8 @@ fn jaas_templates(options: &Options, key: &str, template: Template) -> Result<Ve
     Ok(vec![("sasl.username".into(), username), ("sasl.password".into(), password)])
 }
 
-/// User and password of `…PlainLoginModule required username="…" password="…";`, or of the module for SCRAM. The
-/// mechanism is an option of its own.
+/// Extracts user and password from `…PlainLoginModule required username="…" password="…";`, or from the SCRAM module.
+/// The mechanism is a separate option.
 pub fn parse_jaas(text: &str) -> Result<(String, String), String> {
     const EXPECTED: &str = "expected PlainLoginModule or ScramLoginModule required username=\"…\" password=\"…\";";
     let text = text.trim().trim_end_matches(';').trim();

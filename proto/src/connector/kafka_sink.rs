@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub(super) const GUARANTEE: Opt = Opt::new(
     "sink.delivery-guarantee",
     "'exactly-once', 'at-least-once' or 'none'",
-    "What a reader of the topic gets of each row when the job or a broker fails.",
+    "Delivery guarantee for readers of the topic when the job or a broker fails.",
 )
 .or("exactly-once");
 pub(super) const PARTITIONER: Opt = Opt::new(
@@ -22,29 +22,29 @@ pub(super) const PARTITIONER: Opt = Opt::new(
     "How rows are divided among partitions: by key, one partition for each subtask, or in turn.",
 )
 .or("default");
-/// Transactional ids of one installation share it, so that access control can name them.
+/// All transactional ids of one installation share this prefix, so that ACLs can match them.
 pub(super) const ID_PREFIX: Opt = Opt::new(
     "sink.transactional-id-prefix",
     "letters, digits, '.', '-' and '_', at most 100",
-    "Transactional ids and groups begin with it.",
+    "Prefix of transactional ids and groups.",
 )
 .or("edgeflow");
 pub(super) const SPOOL_SIZE: Opt = Opt::new(
     "sink.spool.max-size",
     Opt::SIZE,
-    "Rows of a subtask that may wait for Kafka before its input waits, too.",
+    "Size of the rows that a subtask may buffer for Kafka before it backpressures its input.",
 )
 .or("1 gb");
 pub(super) const MARKER_LOST: Opt = Opt::new(
     "sink.marker-lost",
     "'fail', 'assume-committed' or 'assume-lost'",
-    "What to do with rows that may be in Kafka, when it has forgotten how far the sink had come.",
+    "What to do with rows that may already be in Kafka, when Kafka has lost the sink's progress marker.",
 )
 .or("fail");
 pub(super) const ALLOW_REWIND: Opt = Opt::new(
     "sink.allow-output-rewind",
     Opt::FLAG,
-    "Whether a start from an old checkpoint may write again what Kafka has.",
+    "Whether a start from an old checkpoint may write rows that are already in Kafka again.",
 )
 .or("false");
 
@@ -52,12 +52,12 @@ pub(super) const ALLOW_REWIND: Opt = Opt::new(
 pub struct KafkaSink {
     pub topic: String,
     pub client: KafkaClient,
-    /// Rows are written by key: the last one counts, and deleted ones are tombstones.
+    /// Write rows as upserts: the last row of a key wins, and deletions become tombstones.
     pub upsert: bool,
     pub key_format: Option<Format>,
-    /// Columns of the table.
+    /// The table columns that form the key.
     pub key_fields: Vec<String>,
-    /// In front of the names of the key's columns in the table, not in the key.
+    /// Prefix that the key's columns have in the table, but not in the key.
     pub key_prefix: String,
     pub value_format: Format,
     /// The key's columns are in the value, too.
@@ -73,7 +73,7 @@ pub struct KafkaSink {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeliveryGuarantee {
-    /// Rows may be lost and repeated.
+    /// Rows may be lost or duplicated.
     None,
     AtLeastOnce,
     /// For readers with `isolation.level` read_committed; rows are visible when their checkpoint has completed.
@@ -84,7 +84,7 @@ pub enum DeliveryGuarantee {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SinkPartitioner {
     Default,
-    /// All of a subtask to one partition.
+    /// Each subtask writes to a single partition.
     Fixed,
     RoundRobin,
 }
@@ -92,14 +92,14 @@ pub enum SinkPartitioner {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MarkerLost {
     Fail,
-    /// Rows that may be in Kafka are taken to be there.
+    /// Assume that the rows in doubt are already in Kafka.
     AssumeCommitted,
-    /// They are sent, perhaps again.
+    /// Send the rows in doubt, which may duplicate them.
     AssumeLost,
 }
 
 impl KafkaSink {
-    /// `schema` without `_op`; `primary_key`: as declared; `changelog`: rows carry `_op`.
+    /// `schema` excludes `_op`. `primary_key` is as declared. `changelog` is true if rows carry `_op`.
     pub(super) fn parse(
         options: &mut Options,
         schema: &Schema,
@@ -119,8 +119,7 @@ impl KafkaSink {
             |text: &str| text.split(';').map(str::trim).filter(|name| !name.is_empty()).map(String::from).collect();
         let key_fields: Vec<String> = match (&listed, upsert) {
             (Some(_), true) => {
-                let what =
-                    "option 'key.fields' is given, expected PRIMARY KEY to say what the key of 'upsert-kafka' is";
+                let what = "option 'key.fields' is given, expected PRIMARY KEY to define the key of 'upsert-kafka'";
                 return Err(KEY_FIELDS.error(options, what));
             }
             (None, true) if primary_key.is_empty() => {
@@ -154,7 +153,8 @@ impl KafkaSink {
             true => {
                 let format = side(options, "key.", &key_schema, false)?;
                 if format.writes_changelog() {
-                    let what = "option 'key.format': a changelog is no key, expected a format of plain rows like 'raw', 'json'";
+                    let what = "option 'key.format': a changelog cannot be a key, expected a format of plain rows like \
+                     'raw', 'json'";
                     return Err(KEY_FORMAT.error(options, what));
                 }
                 Some(format)
@@ -228,7 +228,7 @@ impl KafkaSink {
     }
 }
 
-/// The format whose options carry this prefix.
+/// Parses the key or value format, whose options have this prefix.
 fn side(options: &mut Options, prefix: &str, schema: &Schema, changelog: bool) -> Result<Format, OptionError> {
     let of_side = options.with_prefix(prefix).into_iter().collect();
     let mut of_side = Options::new(options.table(), of_side);

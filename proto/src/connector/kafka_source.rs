@@ -1,6 +1,6 @@
-//! `'connector' = 'kafka'` and `'upsert-kafka'` for a table that is read: which topics, from where to where, and what is in key
-//! and value. Flink's names and meanings; the default of `isolation.level` is `read_committed`, where Flink's shows what was
-//! aborted.
+//! `'connector' = 'kafka'` and `'upsert-kafka'` as sources: the topics, the start and end offsets, and the formats of
+//! key and value. Option names and meanings are Flink's, except that `isolation.level` defaults to `read_committed`;
+//! Flink's default also reads aborted records.
 
 use super::common::ERROR_TABLE;
 use super::kafka::{FORMAT, KEY_FIELDS, KEY_FORMAT, KEY_PREFIX, TOPIC, VALUE_FIELDS, VALUE_FORMAT};
@@ -17,7 +17,7 @@ pub(super) const GROUP: Opt =
 pub(super) const RESET: Opt = Opt::new(
     "properties.auto.offset.reset",
     "'earliest', 'latest' or 'none'",
-    "Where to go on when an offset no longer exists; with none the job fails.",
+    "Where to resume when an offset no longer exists; with none the job fails.",
 )
 .or("none");
 pub(super) const DISCOVERY: Opt = Opt::new(
@@ -27,7 +27,7 @@ pub(super) const DISCOVERY: Opt = Opt::new(
 )
 .or("5 min");
 
-/// The options that say where partitions begin, or where they end.
+/// The options that define either the start offsets or the end offsets of the partitions.
 pub(super) struct Edge {
     pub mode: Opt,
     pub timestamp: Opt,
@@ -41,11 +41,11 @@ pub(super) const STARTUP: Edge = Edge {
     mode: Opt::new(
         "scan.startup.mode",
         "'earliest-offset', 'latest-offset', 'group-offsets', 'timestamp' or 'specific-offsets'",
-        "Where the first start begins to read; later ones go on at their checkpoint.",
+        "Where the first start begins to read; later starts resume from their checkpoint.",
     )
     .or("group-offsets"),
-    timestamp: Opt::new("scan.startup.timestamp-millis", TIMESTAMP, "The time of the mode timestamp."),
-    offsets: Opt::new("scan.startup.specific-offsets", OFFSETS, "The offsets of the mode specific-offsets."),
+    timestamp: Opt::new("scan.startup.timestamp-millis", TIMESTAMP, "The time, for the mode timestamp."),
+    offsets: Opt::new("scan.startup.specific-offsets", OFFSETS, "The offsets, for the mode specific-offsets."),
 };
 pub(super) const BOUNDED: Edge = Edge {
     mode: Opt::new(
@@ -54,26 +54,26 @@ pub(super) const BOUNDED: Edge = Edge {
         "Where the table ends.",
     )
     .or("unbounded"),
-    timestamp: Opt::new("scan.bounded.timestamp-millis", TIMESTAMP, "The time of the mode timestamp."),
-    offsets: Opt::new("scan.bounded.specific-offsets", OFFSETS, "The offsets of the mode specific-offsets."),
+    timestamp: Opt::new("scan.bounded.timestamp-millis", TIMESTAMP, "The time, for the mode timestamp."),
+    offsets: Opt::new("scan.bounded.specific-offsets", OFFSETS, "The offsets, for the mode specific-offsets."),
 };
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct KafkaSource {
     pub client: KafkaClient,
     pub topics: KafkaTopics,
-    /// `'properties.group.id'`. Only with it are offsets committed to the cluster.
+    /// `'properties.group.id'`. Offsets are committed to Kafka only if it is set.
     pub group: Option<String>,
-    /// `'properties.auto.offset.reset'`: where to go on when an offset is out of range. None: that is an error.
+    /// `'properties.auto.offset.reset'`: where to resume when an offset is out of range. `None`: fail.
     pub reset: Option<KafkaReset>,
     pub startup: KafkaStartup,
     pub bounded: KafkaBounded,
-    /// `'scan.topic-partition-discovery.interval'`. None: partitions are looked for once.
+    /// `'scan.topic-partition-discovery.interval'`. `None`: partitions are discovered only once.
     pub discovery_ms: Option<u64>,
     /// Columns that come from the record's key instead of its value.
     pub key: Option<KafkaKey>,
-    /// These columns are in the value, too, and are taken from there. The key is read of records without a value alone, and only
-    /// if METADATA column [`ROW_KIND`] is.
+    /// The key's columns are also in the value, and are read from there. The key is then decoded only for tombstones,
+    /// and only if the METADATA column [`ROW_KIND`] is read.
     #[serde(default)]
     pub value_has_key: bool,
 }
@@ -92,28 +92,28 @@ pub enum KafkaReset {
     Latest,
 }
 
-/// `'scan.startup.mode'`: where partitions begin at the first start; later on, the checkpoint knows.
+/// `'scan.startup.mode'`: the start offsets at the first start. Later starts use the checkpoint's offsets.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum KafkaStartup {
     Earliest,
     Latest,
-    /// What the group has committed; else `reset`, else an error.
+    /// The group's committed offsets. If there are none, `reset` applies; without that, the source fails.
     Group,
     /// The first record of that time or later, in ms since the epoch.
     Timestamp(i64),
-    /// Partition and offset, by partition. Partitions that are not named begin with what the group has committed.
+    /// `(partition, offset)`, sorted by partition. Other partitions start at the group's committed offsets.
     Offsets(Vec<(i32, i64)>),
 }
 
-/// `'scan.bounded.mode'`: where partitions end.
+/// `'scan.bounded.mode'`: the offsets at which the source ends.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum KafkaBounded {
     Unbounded,
-    /// What is there when the source starts.
+    /// The end offsets at the time when the source starts.
     Latest,
     Group,
     Timestamp(i64),
-    /// Partitions that are not named end where they end when the source starts.
+    /// Partitions that are not listed end at their end offsets at the time when the source starts.
     Offsets(Vec<(i32, i64)>),
 }
 
@@ -122,7 +122,7 @@ pub struct KafkaKey {
     pub format: Format,
     /// Positions in the source's physical columns.
     pub columns: Vec<usize>,
-    /// `'key.fields-prefix'`: the names of the columns are this text and the name in the key.
+    /// `'key.fields-prefix'`: a column's name is this prefix plus the field's name in the key.
     pub prefix: String,
 }
 
@@ -130,11 +130,11 @@ pub struct KafkaKey {
 pub const METADATA: &[&str] =
     &["topic", "partition", "offset", "timestamp", "timestamp-type", "headers", "leader-epoch", "key"];
 
-/// METADATA column of the planner's own: a [`RowKind`](crate::schema::RowKind). With it a record without a value is a row, of
-/// which only the columns of the key and of METADATA are not NULL.
+/// The planner's internal METADATA column, a [`RowKind`](crate::schema::RowKind). If it is read, a tombstone becomes a
+/// row in which all but the key and METADATA columns are NULL.
 pub const ROW_KIND: &str = "row-kind";
 
-/// Why a METADATA column cannot have this type: what would be accepted. None: it can.
+/// Checks the type of a METADATA column. Returns the accepted types on a mismatch, otherwise `None`.
 pub fn metadata_refused(key: &str, field: &Field) -> Option<&'static str> {
     let (fits, accepted) = match (key, &field.ty) {
         ("topic" | "timestamp-type", ty) => (*ty == DataType::String, "STRING"),
@@ -161,7 +161,7 @@ pub fn metadata_refused(key: &str, field: &Field) -> Option<&'static str> {
 const HEADERS: &str = "MAP<STRING, BYTES>";
 
 impl KafkaSource {
-    /// The source and the format of the records' values. `upsert`: the primary key of a table in 'upsert-kafka'.
+    /// Parses the source and the format of record values. `upsert` is the primary key of an 'upsert-kafka' table.
     pub(super) fn parse(
         options: &mut Options,
         physical: &Schema,
@@ -175,7 +175,7 @@ impl KafkaSource {
         )?;
         let client = KafkaClient::parse(options)?;
         let startup = match upsert {
-            // The row of a key may be older than any other record.
+            // Read from the beginning: a key's current row may be the oldest record.
             Some(_) => KafkaStartup::Earliest,
             None => startup(options)?,
         };
@@ -203,7 +203,7 @@ impl KafkaSource {
             }
         }
         let discovery_ms = Some(DISCOVERY.duration_ms(options)?).filter(|ms| *ms > 0);
-        // As in Flink a bounded source does not look for more: it would never end.
+        // As in Flink, a bounded source does not discover new partitions, or it might never end.
         let discovery_ms = discovery_ms.filter(|_| bounded == KafkaBounded::Unbounded);
         let (key, value_has_key, value) = formats(options, physical, upsert)?;
         // A table may be read and written. The sink's parser checks these options.
@@ -211,20 +211,20 @@ impl KafkaSource {
         Ok((KafkaSource { client, topics, group, reset, startup, bounded, discovery_ms, key, value_has_key }, value))
     }
 
-    /// Whether the key of a record without a value contains this whole primary key, and so identifies the deleted row.
+    /// Whether the key of a tombstone contains the whole primary key, and so identifies the deleted row.
     pub fn deletes_by(&self, primary_key: &[usize]) -> bool {
         let named = |key: &KafkaKey| primary_key.iter().all(|column| key.columns.contains(column));
         !primary_key.is_empty() && self.key.as_ref().is_some_and(named)
     }
 
-    /// For a table whose readers apply no deletions: the source does not read keys for them.
+    /// Stops decoding the keys of tombstones. Used if no query on the table applies deletions.
     pub fn forget_deletes(&mut self) {
         if std::mem::take(&mut self.value_has_key) {
             self.key = None;
         }
     }
 
-    /// Positions of columns after pruning; a key of which nothing is read is not decoded.
+    /// Remaps the key's columns after pruning. If none is left, the key is not decoded.
     pub(super) fn prune(&mut self, keep: &[usize]) {
         let Some(key) = &mut self.key else { return };
         let to = |column: &usize| keep.binary_search(column).ok();
@@ -289,7 +289,7 @@ fn bounded(options: &mut Options) -> Result<KafkaBounded, OptionError> {
 }
 
 impl Edge {
-    /// What goes with one mode only must be there with it, and not without.
+    /// Checks that `option` is set exactly when the mode is `of`. Returns whether it is set.
     fn belongs(&self, options: &mut Options, option: &Opt, mode: &str, of: &str) -> Result<bool, OptionError> {
         let (key, mode_key) = (option.name, self.mode.name);
         if mode == of {
@@ -339,7 +339,7 @@ fn upsert_key(options: &mut Options, primary_key: &[String]) -> Result<String, O
         return Err(options.error("connector", what.into()));
     }
     if KEY_FIELDS.take(options).is_some() {
-        let what = "option 'key.fields' is given, expected PRIMARY KEY to say what the key of 'upsert-kafka' is";
+        let what = "option 'key.fields' is given, expected PRIMARY KEY to define the key of 'upsert-kafka'";
         return Err(KEY_FIELDS.error(options, what));
     }
     if KEY_FORMAT.peek(options).is_none() {
@@ -349,7 +349,7 @@ fn upsert_key(options: &mut Options, primary_key: &[String]) -> Result<String, O
     Ok(primary_key.join(";"))
 }
 
-/// The formats of key and value, which columns the key has, and whether the value has them too.
+/// Returns the key's format and columns, whether the value also has those columns, and the value's format.
 fn formats(
     options: &mut Options,
     physical: &Schema,
@@ -408,8 +408,8 @@ fn formats(
             let fields = Schema::new(fields.collect());
             let format = options.scoped("key.", |options| format::source(options, &fields))?;
             if format.reads_changelog() {
-                let what =
-                    "option 'key.format': a changelog is no key, expected a format of plain rows like 'raw', 'json'";
+                let what = "option 'key.format': a changelog cannot be a key, expected a format of plain rows like \
+                     'raw', 'json'";
                 return Err(KEY_FORMAT.error(options, what));
             }
             Some(format)
@@ -426,7 +426,8 @@ fn formats(
         (false, _) => format::source(options, &value)?,
     };
     if upsert.is_some() && format.reads_changelog() {
-        let what = "option 'value.format': the key says which row a record replaces, expected a format of plain rows like 'json'";
+        let what = "option 'value.format': the key determines which row a record replaces, expected a format of plain \
+         rows like 'json'";
         return Err(VALUE_FORMAT.error(options, what));
     }
     let mut key = key.map(|format| KafkaKey { format, columns, prefix });
@@ -434,7 +435,7 @@ fn formats(
         format.skip_errors();
         key.iter_mut().for_each(|key| key.format.skip_errors());
     }
-    // What the value has too is taken from there, as Flink does.
+    // As in Flink, columns that are in both key and value are read from the value.
     let value_has_key = key.is_some() && !except;
     Ok((key, value_has_key, format))
 }

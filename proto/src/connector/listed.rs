@@ -1,5 +1,5 @@
-//! The options of each connector and format, and the keys of their METADATA columns, for lists of them. Names of a format's
-//! options stand without the format's: `charset` is `json.charset`.
+//! The options and METADATA keys of each connector and format, for listings. Format options are named without their
+//! prefix: `charset` stands for `json.charset`.
 
 pub use super::bridge::{METADATA as BRIDGE_METADATA, OPTIONS as BRIDGE};
 pub use super::common::OPTIONS as EVERY_TABLE;

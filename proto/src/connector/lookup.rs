@@ -1,8 +1,7 @@
-//! Tables that are looked up by key while a stream passes: `JOIN t FOR SYSTEM_TIME AS OF o.proc_time AS d ON …`. Their
-//! options are parsed here; which columns make the key follows from the options, the primary key and the comparisons of
-//! the join. Flink's option names where Flink has one.
+//! Options of lookup tables: `JOIN t FOR SYSTEM_TIME AS OF o.proc_time AS d ON …`. The key columns follow from the
+//! options, the primary key and the join's comparisons. Option names are Flink's where Flink has one.
 //!
-//! Whether a server is there is the worker's business.
+//! Only the worker checks whether the server is reachable.
 
 use super::option::word_in_any_case;
 use super::options::{OptionError, Options};
@@ -14,55 +13,57 @@ use crate::schema::Schema;
 use crate::secret::Template;
 use serde::{Deserialize, Serialize};
 
-/// `SET 'table.exec.async-lookup.buffer-capacity'` and `.timeout` when nobody has set them (Flink's).
+/// Flink's defaults for `SET 'table.exec.async-lookup.buffer-capacity'` and `.timeout`.
 pub const CAPACITY_DEFAULT: u32 = 100;
 pub const TIMEOUT_MS_DEFAULT: u64 = 3 * 60 * 1_000;
 
-const CACHE: Opt = Opt::new("lookup.cache", "'NONE' or 'PARTIAL'", "With PARTIAL, answers are kept.").or("NONE");
-const CACHE_ROWS: Opt =
-    Opt::new("lookup.partial-cache.max-rows", Opt::COUNT, "Most rows in the cache; the least recently used go first.");
+const CACHE: Opt = Opt::new("lookup.cache", "'NONE' or 'PARTIAL'", "With PARTIAL, responses are cached.").or("NONE");
+const CACHE_ROWS: Opt = Opt::new(
+    "lookup.partial-cache.max-rows",
+    Opt::COUNT,
+    "Maximum rows in the cache; the least recently used are evicted first.",
+);
 const CACHE_BYTES: Opt = Opt::new(
     "lookup.partial-cache.max-bytes",
     Opt::SIZE,
-    "Memory of the cache; the least recently used rows go first.",
+    "Memory of the cache; the least recently used rows are evicted first.",
 )
 .or("16 mb");
 const EXPIRE_AFTER_WRITE: Opt = Opt::new(
     "lookup.partial-cache.expire-after-write",
     Opt::DURATION,
-    "How long an answer is kept; without it, as long as there is room.",
+    "How long a response is cached; without it, until it is evicted.",
 );
 const EXPIRE_AFTER_ACCESS: Opt = Opt::new(
     "lookup.partial-cache.expire-after-access",
     Opt::DURATION,
-    "How long an answer is kept that nothing asks for; without it, as long as there is room.",
+    "How long an unused response is cached; without it, until it is evicted.",
 );
 const CACHE_MISSING: Opt =
-    Opt::new("lookup.partial-cache.cache-missing-key", Opt::FLAG, "The cache also keeps that a key has no row.")
-        .or("true");
+    Opt::new("lookup.partial-cache.cache-missing-key", Opt::FLAG, "Also cache that a key has no row.").or("true");
 const MAX_RETRIES: Opt =
-    Opt::new("lookup.max-retries", "a whole number of at least 0", "Attempts after the first one that failed.").or("3");
+    Opt::new("lookup.max-retries", "an integer of at least 0", "Attempts after the first one that failed.").or("3");
 const CAPACITY: Opt = Opt::new(
     "lookup.async.buffer-capacity",
-    "a whole number from 1 to 100000",
-    "Keys that a subtask asks for at the same time; SET 'table.exec.async-lookup.buffer-capacity' unless it is set.",
+    "an integer from 1 to 100000",
+    "Concurrent lookups per subtask; defaults to SET 'table.exec.async-lookup.buffer-capacity'.",
 );
 const TIMEOUT: Opt = Opt::new(
     "lookup.async.timeout",
     Opt::DURATION,
-    "Longest time for one key, all attempts together; SET 'table.exec.async-lookup.timeout' unless it is set.",
+    "Timeout for one key, including all retries; defaults to SET 'table.exec.async-lookup.timeout'.",
 );
 const MISSING_RETRIES: Opt = Opt::new(
     "lookup.missing.max-retries",
-    "a whole number of at least 0",
-    "How often a key that has no row yet is asked for again.",
+    "an integer of at least 0",
+    "How often the lookup of a key that has no row yet is retried.",
 )
 .or("0");
 const MISSING_DELAY: Opt =
-    Opt::new("lookup.missing.retry-delay", Opt::DURATION, "Time before a key without a row is asked for again.")
+    Opt::new("lookup.missing.retry-delay", Opt::DURATION, "Delay before the lookup of a key without a row is retried.")
         .or("1 s");
 
-/// Options of every table that is looked up.
+/// Options of every lookup table.
 pub const OPTIONS: &[&Opt] = &[
     &CACHE,
     &CACHE_BYTES,
@@ -79,11 +80,11 @@ pub const OPTIONS: &[&Opt] = &[
 
 const URL: Opt = http::URL.accepting("an address like 'https://host/path/{column}'");
 pub(super) const RESPONSE_BYTES: Opt =
-    Opt::new("lookup.response.max-bytes", Opt::SIZE, "Largest answer to a lookup.").or("1 mb");
+    Opt::new("lookup.response.max-bytes", Opt::SIZE, "Maximum size of a response to a lookup.").or("1 mb");
 const FORMAT: Opt = format::FORMAT.accepting("'json' (for a table that is looked up)");
 const MODE: Opt = redis_sink::MODE.accepting("'string' or 'hash' (for a table that is looked up)").or("string");
 
-/// Where rows are looked up.
+/// The connector of a lookup table, with its typed options.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LookupConnector {
     Redis(RedisLookup),
@@ -91,7 +92,7 @@ pub enum LookupConnector {
     Described(DescribedLookup),
 }
 
-/// A Redis database: one value or hash for each row, by a key made of the row's key columns.
+/// Options of a Redis lookup table. Each row is one value or hash, under a key built from the row's key columns.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RedisLookup {
     pub server: RedisServer,
@@ -104,16 +105,16 @@ pub struct RedisLookup {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RedisLookupMode {
-    /// `GET`: the value holds the other columns in the table's format, or is the text of the only one.
+    /// `GET`: the value holds the non-key columns in the table's format, or the only non-key column as text.
     String,
-    /// `HMGET`: each other column is a field of the hash, as text.
+    /// `HMGET`: each non-key column is a field of the hash, as text.
     Hash,
 }
 
-/// A web service that answers `GET url` with a JSON object (one row), an array of objects (as many rows), or 404.
+/// Options of an HTTP lookup table: a service that answers `GET url` with a JSON object (one row), an array of objects, or 404.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct HttpLookup {
-    /// With `{column}` where a key column goes; without any, key columns become query parameters.
+    /// `{column}` is replaced by a key column's value. Without placeholders, key columns become query parameters.
     pub url: Template,
     /// `'headers.<name>'` or `'http.header.<name>'`.
     pub headers: Vec<(String, Template)>,
@@ -123,37 +124,37 @@ pub struct HttpLookup {
     pub response_bytes_max: u64,
 }
 
-/// What is common to all lookups.
+/// Options common to all lookup tables.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LookupOptions {
     /// None: `'lookup.cache' = 'NONE'`.
     pub cache: Option<LookupCache>,
-    /// Attempts after the first that fails.
+    /// Retries after the first failed attempt.
     pub max_retries: u32,
-    /// Keys that are asked for at the same time, by one subtask.
+    /// Maximum concurrent lookups per subtask.
     pub capacity: u32,
-    /// For one key, all attempts together.
+    /// Timeout for one key, including all retries.
     pub timeout_ms: u64,
-    /// A key without a row is asked for so many times again, with so much time between.
+    /// How often, and after what delay, the lookup of a key without a row is retried.
     #[serde(default)]
     pub missing_retries: u32,
     #[serde(default)]
     pub missing_delay_ms: u64,
 }
 
-/// `'lookup.cache' = 'PARTIAL'`: answers are kept, the least recently used go first.
+/// `'lookup.cache' = 'PARTIAL'`: responses are cached with LRU eviction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LookupCache {
     pub rows_max: Option<u64>,
     pub bytes_max: u64,
     pub expire_after_write_ms: Option<u64>,
     pub expire_after_access_ms: Option<u64>,
-    /// Keeps also that there is no row for a key.
+    /// Also cache that a key has no row.
     pub missing_keys: bool,
 }
 
 impl LookupOptions {
-    /// `capacity`, `timeout_ms`: the job's, for tables without these options.
+    /// `capacity` and `timeout_ms` are the job's defaults, for tables that do not set these options.
     pub fn parse(options: &mut Options, capacity: u32, timeout_ms: u64) -> Result<LookupOptions, OptionError> {
         let partial = CACHE.get(options, word_in_any_case([("NONE", false), ("PARTIAL", true)]))?;
         let of_cache = [CACHE_ROWS, CACHE_BYTES, EXPIRE_AFTER_WRITE, EXPIRE_AFTER_ACCESS, CACHE_MISSING];
@@ -196,7 +197,7 @@ impl LookupConnector {
         }
     }
 
-    /// The connector and format of a table that is looked up. `physical`: all columns that it has.
+    /// Parses the connector and format of a lookup table. `physical` holds all its columns.
     pub fn parse(options: &mut Options, physical: &Schema) -> Result<(LookupConnector, Option<Format>), OptionError> {
         const EXPECTED: &str = "'redis' or 'http' (for a table that is looked up)";
         let connector = options.require("connector", EXPECTED)?;
@@ -218,7 +219,7 @@ impl LookupConnector {
             "http" => (LookupConnector::Http(HttpLookup::parse(options, physical)?), Some(json(options, physical)?)),
             other => return Err(options.unaccepted("connector", other, EXPECTED)),
         };
-        // What the table's sink side takes is checked where it is written.
+        // Skip the sink options: they are checked when the table is written.
         options.with_prefix("sink.");
         for option in [redis_sink::TTL, redis_sink::STREAM_MAXLEN, http_sink::METHOD] {
             option.take(options);
@@ -226,9 +227,10 @@ impl LookupConnector {
         Ok(parsed)
     }
 
-    /// The columns of the key, in its order: what the address names, else the PRIMARY KEY, else what the rows are joined by.
-    /// `compared`: the columns that the join compares for equality, in declared order; `joined`: those of them that it compares
-    /// with columns of the rows. What is no key is a condition of the pair. Err: the one that is missing.
+    /// Returns the lookup key's columns in order: those in the URL, else the PRIMARY KEY, else the join keys.
+    /// `compared` lists the columns that the join compares for equality, in declared order; `joined` those that it
+    /// compares with columns of the stream. Comparisons of non-key columns become join filters. The error is a key
+    /// column that the join does not compare.
     pub fn keys(&self, primary_key: &[String], compared: &[String], joined: &[String]) -> Result<Vec<String>, String> {
         let named = match self {
             LookupConnector::Http(http) => http.placeholders(),
@@ -245,7 +247,7 @@ impl LookupConnector {
         }
     }
 
-    /// What the planner makes of the options beside the connector: the columns that the address names, and what Redis keeps.
+    /// The settings that affect the plan: the key columns in the URL, and the Redis mode.
     pub(super) fn shape(&self) -> (Vec<String>, Option<RedisLookupMode>) {
         match self {
             LookupConnector::Http(http) => (http.placeholders(), None),
@@ -254,7 +256,7 @@ impl LookupConnector {
         }
     }
 
-    /// Whether an answer without a format can be divided into columns. `values`: the columns that are not in the key.
+    /// Checks that a response without a format can be split into columns. `values` holds the non-key columns.
     pub fn fits(&self, format: Option<&Format>, values: &Schema) -> Result<(), String> {
         let LookupConnector::Redis(redis) = self else { return Ok(()) };
         if format.is_some() {
@@ -270,7 +272,7 @@ impl LookupConnector {
         }
     }
 
-    /// For people: `redis 'redis://…'`. Templates show the names of secrets, not their values.
+    /// Describes the connector for users: `redis 'redis://…'`. Templates show the names of secrets, not their values.
     pub fn describe(&self) -> String {
         match self {
             LookupConnector::Redis(redis) => format!("redis '{}'", redis.server.describe()),
@@ -293,12 +295,12 @@ impl RedisLookup {
     }
 }
 
-/// A piece of an HTTP lookup's address.
+/// A segment of an HTTP lookup's URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UrlPiece {
-    /// May name secrets.
+    /// Literal text, which may reference secrets.
     Text(String),
-    /// A key column's value goes here.
+    /// Placeholder for a key column's value.
     Column(String),
 }
 
@@ -310,11 +312,11 @@ impl HttpLookup {
             Ok(pieces) => pieces,
             Err(what) => return fail(options, what),
         };
-        // Data must not choose the server.
+        // Row data must not determine the host.
         let path_starts = |text: &str| text.split_once("://").is_some_and(|(_, rest)| rest.contains(['/', '?']));
         match pieces.as_slice() {
             [UrlPiece::Text(first), _, ..] if !path_starts(first) => {
-                return fail(options, format!("found '{url}', expected '{{column}}' behind the host's name only"));
+                return fail(options, format!("found '{url}', expected '{{column}}' only after the host name"));
             }
             _ => {}
         }
@@ -326,7 +328,7 @@ impl HttpLookup {
                     return fail(options, format!("found '{{{name}}}', expected one of {}", names.join(", ")));
                 }
                 Some(field) if !field.ty.has_text() => {
-                    return fail(options, format!("column `{name}` is {}, which has no text", field.ty));
+                    return fail(options, format!("column `{name}` is {}, which has no text form", field.ty));
                 }
                 Some(_) => {}
             }
@@ -342,7 +344,7 @@ impl HttpLookup {
         })
     }
 
-    /// Key columns in the address, each once.
+    /// The key columns in the URL, without duplicates.
     fn placeholders(&self) -> Vec<String> {
         let mut names: Vec<String> = Vec::new();
         for piece in url_pieces(self.url.as_str()).unwrap_or_default() {
@@ -383,7 +385,7 @@ pub fn url_pieces(url: &str) -> Result<Vec<UrlPiece>, String> {
     Ok(pieces)
 }
 
-/// JSON, whose bad values fail the lookup: there is no other place for them.
+/// Parses the JSON format. Bad values always fail the lookup, because there is no error table for them.
 fn json(options: &mut Options, physical: &Schema) -> Result<Format, OptionError> {
     match FORMAT.peek(options) {
         Some("json") => {}

@@ -1,6 +1,6 @@
 //! `'connector' = 'mqtt'`: typed options. Flink has no MQTT connector of its own; the names follow its style.
 //!
-//! A table may be read and written, so options of both directions are checked and the asked-for side is returned.
+//! A table may be read and written, so source and sink options are both checked, and the requested side is returned.
 
 use super::options::{OptionError, Options};
 use super::{Opt, units};
@@ -14,12 +14,12 @@ mod topic;
 use format::{FORMAT, ON_ERROR, on_error};
 pub(super) use format::{sink_format, source_format};
 
-/// Below this there is no room for two segments of the log.
+/// Minimum log size, enough for two segments.
 const LOG_BYTES_MIN: u64 = 4 << 20;
-/// With keys at least room for twice what may be under way, in the part that keys have, of this size each.
+/// Assumed size of a message. With deduplication, the keys' share of the log must hold twice the messages that may be in flight.
 const REDELIVERED_BYTES: u64 = 512;
-/// The messages whose keys are kept take at most this part of the log, or a full one could never be emptied: none would come in
-/// to age them.
+/// Messages retained for their deduplication keys use at most 1/`KEYS_PART` of the log. Otherwise a full log could
+/// never drain, because no new messages would arrive to expire them.
 pub const KEYS_PART: u64 = 2;
 const DEDUP_BYTES_MIN: u64 = 1 << 20;
 /// The longest string that MQTT can carry.
@@ -42,7 +42,7 @@ const VERSION: Opt = Opt::new("protocol.version", "'5' or '3.1.1'", "Version of 
 const CLIENT_ID: Opt = Opt::new(
     "client.id",
     "1 to 65000 bytes of text",
-    "Name of the client at the broker; without it, one that is made from job and operator.",
+    "Name of the client at the broker; without it, a name derived from job and operator.",
 );
 const USERNAME: Opt = Opt::new("username", Opt::TEXT, "Name of the user at the broker.");
 const PASSWORD: Opt = Opt::new("password", Opt::SECRET, "The user's password, as a secret.");
@@ -56,14 +56,14 @@ const KEY: Opt = Opt::new("tls.key.pem", Opt::SECRET, "Key of the client's certi
 const SESSION_EXPIRY: Opt = Opt::new(
     "session.expiry",
     "a duration of 1 s to 49710 d, like '7 d'",
-    "How long the broker keeps the session of a job that is away.",
+    "How long the broker keeps the session of a disconnected job.",
 )
 .or("7 d");
 const KEEP_ALIVE: Opt =
     Opt::new("keep-alive", "a duration of 1 s to 18 h, like '30 s'", "How often an idle connection is checked.")
         .or("30 s");
 const INFLIGHT: Opt =
-    Opt::new("max.inflight", "a whole number from 1 to 65535", "Most messages under way that are not acknowledged.")
+    Opt::new("max.inflight", "an integer from 1 to 65535", "Maximum number of unacknowledged messages in flight.")
         .or("4096");
 const GROUP: Opt = Opt::new(
     "shared.group",
@@ -90,7 +90,7 @@ const LOG_ON_GAP: Opt = Opt::new(
 .or("fail");
 const DEDUP_KEY: Opt = Opt::new(
     "mqtt.dedup.key",
-    "a column of the payload of type STRING, BYTES or a whole number, or 'property:NAME'",
+    "a column of the payload of type STRING, BYTES or an integer type, or 'property:NAME'",
     "The column or user property by which repeated messages are recognised.",
 );
 const DEDUP_WINDOW: Opt =
@@ -161,7 +161,7 @@ pub const METADATA: &[&str] = &[
     "message-expiry",
 ];
 
-/// What types such a column can have; None where this one will do.
+/// Checks the type of a METADATA column. Returns the accepted types on a mismatch, otherwise `None`.
 pub(super) fn metadata_refused(key: &str, field: &Field) -> Option<&'static str> {
     const PROPERTIES: &str = "MAP<STRING, STRING> that may be NULL";
     let (ty, nullable) = (&field.ty, field.nullable);
@@ -187,26 +187,26 @@ pub(super) fn metadata_refused(key: &str, field: &Field) -> Option<&'static str>
     (!fits).then_some(accepted)
 }
 
-/// How a connection to a broker is made.
+/// Options for connecting to an MQTT broker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MqttConnection {
-    /// `'url'`: tried in turn.
+    /// `'url'`: the brokers, which are tried in turn.
     pub brokers: Vec<MqttBroker>,
     /// `'protocol.version'`, default 5.
     pub version: MqttVersion,
-    /// `'client.id'`; None: made of job, operator and subtask. Stable, or the broker would not know its session again.
+    /// `'client.id'`. `None`: derived from job, operator and subtask. It must be stable, so that the broker resumes the session.
     pub client_id: Option<String>,
     pub username: Option<Template>,
     pub password: Option<Template>,
-    /// PEM texts: `'tls.ca.pem'` (None: the roots of the system), `'tls.cert.pem'` and `'tls.key.pem'` (both or none).
+    /// PEM strings: `'tls.ca.pem'` (`None`: the system's roots), `'tls.cert.pem'` and `'tls.key.pem'` (both or neither).
     pub ca: Option<Template>,
     pub certificate: Option<Template>,
     pub key: Option<Template>,
-    /// `'session.expiry'`: how long the broker keeps what it has for us after a connection is gone; default 7 d.
+    /// `'session.expiry'`: how long the broker keeps the session after a disconnect; default 7 d.
     pub session_expiry_ms: u64,
     /// `'keep-alive'`, default 30 s.
     pub keep_alive_ms: u64,
-    /// `'max.inflight'`: messages under way without an acknowledgement; default 4096.
+    /// `'max.inflight'`: maximum unacknowledged messages in flight; default 4096.
     pub inflight: u16,
 }
 
@@ -226,7 +226,7 @@ pub enum MqttVersion {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MqttSource {
     pub connection: MqttConnection,
-    /// `'topic'`: filters, of which none matches only topics of another.
+    /// `'topic'`: the topic filters, without those that another filter covers.
     pub filters: Vec<String>,
     pub qos: u8,
     /// `'shared.group'`: the subtasks share the messages; without it only the first one subscribes.
@@ -241,21 +241,21 @@ pub struct MqttSource {
 /// When a message is acknowledged to the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MqttAck {
-    /// When it is in the ingest log, on this worker's disk.
+    /// Once it is in the ingest log on this worker's disk.
     Log,
-    /// When a completed checkpoint covers it.
+    /// Once a completed checkpoint covers it.
     Checkpoint,
 }
 
-/// What to do where the log of a checkpoint is not there, or begins behind it.
+/// What to do if the ingest log is missing, or starts after the checkpoint's position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MqttGap {
     Fail,
     Continue,
 }
 
-/// Which messages are the same: `'mqtt.dedup.key'`, and for how long and in how much memory keys are kept at least,
-/// beyond what the broker itself may send again.
+/// Deduplication of MQTT messages: the key (`'mqtt.dedup.key'`), and the time and memory for which keys are retained
+/// beyond the messages that the broker may redeliver.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MqttDedup {
     pub key: MqttKey,
@@ -279,11 +279,11 @@ pub struct MqttSink {
     pub message_expiry_ms: Option<u64>,
     pub content_type: Option<String>,
     pub user_properties: Vec<(String, String)>,
-    /// `'sink.flush-timeout'`: how long the broker may take nothing before the job fails.
+    /// `'sink.flush-timeout'`: how long the broker may accept no messages before the job fails.
     pub flush_timeout_ms: u64,
 }
 
-/// A piece of a sink's topic.
+/// A segment of a sink's topic: literal text or a `{column}` placeholder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TopicPiece<'a> {
     Text(&'a str),
@@ -291,7 +291,7 @@ pub enum TopicPiece<'a> {
 }
 
 impl MqttSink {
-    /// The topic as it was written, in pieces.
+    /// Splits a topic into literal text and `{column}` placeholders.
     pub fn pieces(topic: &str) -> Option<Vec<TopicPiece<'_>>> {
         let (mut pieces, mut rest) = (Vec::new(), topic);
         while let Some((text, behind)) = rest.split_once('{') {
@@ -309,7 +309,7 @@ impl MqttSink {
     }
 }
 
-/// Options that tables have in both directions.
+/// Options shared by the MQTT source and sink.
 pub(super) struct Mqtt {
     connection: MqttConnection,
     topic: String,
@@ -329,7 +329,7 @@ impl Mqtt {
         })?;
         let (username, password) = (USERNAME.template(options)?, PASSWORD.secret(options)?);
         if username.is_none() && password.is_some() && version == MqttVersion::V311 {
-            let what = "option 'password': MQTT 3.1.1 has none without a user name, expected 'username' too";
+            let what = "option 'password': MQTT 3.1.1 allows no password without a user name, expected 'username' too";
             return Err(PASSWORD.error(options, what));
         }
         let (ca, certificate) = (CA.template(options)?, CERTIFICATE.template(options)?);
@@ -409,10 +409,10 @@ impl Mqtt {
                     let field = schema.fields.iter().find(|field| field.name == name);
                     if !field.is_some_and(|field| in_topic(&field.ty)) {
                         let found =
-                            field.map_or("no column of the table".into(), |field| format!("of type {}", field.ty));
+                            field.map_or("not a column of the table".into(), |field| format!("of type {}", field.ty));
                         let what = format!(
-                            "option 'topic': '{{{name}}}' is {found}, expected a column of type STRING, BOOLEAN or a whole \
-                             number"
+                            "option 'topic': '{{{name}}}' is {found}, expected a column of type STRING, \
+                             BOOLEAN or an integer type"
                         );
                         return Err(option.error(options, what));
                     }
@@ -457,23 +457,23 @@ impl MqttSource {
         pairs.into_iter().any(|(at, one)| self.filters[..at].iter().any(|other| topic::overlap(one, other)))
     }
 
-    /// The filter for which a message on this topic counts: the first that matches it.
+    /// Returns the first filter that matches the topic. A message is attributed to that filter only.
     pub fn first_match(&self, topic: &str) -> Option<usize> {
         self.filters.iter().position(|filter| topic::covers(filter, topic))
     }
 }
 
 impl MqttConnection {
-    /// Whether the broker keeps the session for as long as without `'session.expiry'`.
+    /// Whether the session expiry equals the default of `'session.expiry'`.
     pub fn has_default_expiry(&self) -> bool {
         SESSION_EXPIRY.default.and_then(units::parse_duration_ms) == Some(self.session_expiry_ms)
     }
 
-    /// How many messages a broker may have sent that are not acknowledged.
+    /// Maximum number of unacknowledged messages, which the broker may redeliver.
     pub fn redelivered(&self) -> u64 {
         match self.version {
             MqttVersion::V5 => self.inflight.into(),
-            // It has no receive maximum: all packet ids may be under way.
+            // MQTT 3.1.1 has no receive maximum, so all packet ids may be in flight.
             MqttVersion::V311 => u16::MAX.into(),
         }
     }
@@ -481,7 +481,7 @@ impl MqttConnection {
 
 type Ingest = (Option<String>, Option<MqttDedup>, MqttAck, u64, MqttGap);
 
-/// Options of a source. `physical`: of a table that is read.
+/// Parses the source options. `physical` is set only if the table is read.
 fn ingest(options: &mut Options, physical: Option<&Schema>) -> Result<Ingest, OptionError> {
     let group = GROUP
         .read(options, |text| (!text.is_empty() && !text.contains(['/', '+', '#', '\0'])).then(|| text.to_owned()))?;
@@ -522,7 +522,7 @@ fn dedup_key(options: &Options, key: &str, physical: &Schema) -> Result<MqttKey,
 
 type Writing = (bool, Option<u64>, Option<String>, Vec<(String, String)>, u64);
 
-/// Options of a sink.
+/// Parses the sink options.
 fn writing(options: &mut Options) -> Result<Writing, OptionError> {
     let retain = RETAIN.flag(options)?;
     let expiry = MESSAGE_EXPIRY.read(options, |text| {

@@ -11,7 +11,7 @@ const TABLE: Opt = Opt::new(
     "The table has the columns of this event; without it, event_type and a ROW for each kind.",
 );
 const EVENTS: Opt =
-    Opt::new("events.num", Opt::NUMBER, "The table ends after so many events, those of other tables included.");
+    Opt::new("events.num", Opt::NUMBER, "The table ends after this many events, including those of the other tables.");
 const EVENT_RATE: Opt = Opt::new("first-event.rate", Opt::COUNT, "Events for each second of event time.").or("10000");
 const BASE_TIME: Opt =
     Opt::new("base-time", "a time like '2026-03-14 06:59:00'", "Event time of the first event, in UTC.")

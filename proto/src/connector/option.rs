@@ -1,29 +1,29 @@
-//! An option of a table, declared once: the connector parses it, `efctl connectors` and the manual show it.
+//! The declaration of a table option. The connector parses by it, and `efctl connectors` and the manual show it.
 
 use super::options::{OptionError, Options};
 use super::units;
 use crate::secret::Template;
 use std::str::FromStr;
 
-/// `N` is a `String` where the name depends on the table: see [`Opt::of_format`] and [`Opt::of_column`].
+/// Declares a table option. `N` is `String` if the name depends on the table: see [`Opt::of_format`] and [`Opt::of_column`].
 #[derive(Clone, Copy, Debug)]
 pub struct Opt<N = &'static str> {
     pub name: N,
-    /// What is accepted, for messages and the manual.
+    /// Describes the accepted values, for error messages and the manual.
     pub accepts: &'static str,
-    /// As a user would write it. None: the option is missing, or has to be there.
+    /// The default as a user would write it. `None`: the option is unset by default, or required.
     pub default: Option<&'static str>,
-    /// Every table needs it, for lists of options. The reader decides: [`Opt::get`] refuses a table without it.
+    /// Marks the option as required in listings. It is enforced by the parser: [`Opt::get`] rejects a table without it.
     pub required: bool,
-    /// One sentence.
+    /// A one-sentence description.
     pub help: &'static str,
 }
 
 impl Opt {
-    /// What options of the same kind accept.
+    /// Descriptions of accepted values, shared by options of the same type.
     pub const FLAG: &'static str = "'true' or 'false'";
-    pub const NUMBER: &'static str = "a whole number";
-    pub const COUNT: &'static str = "a whole number greater than 0";
+    pub const NUMBER: &'static str = "an integer";
+    pub const COUNT: &'static str = "an integer greater than 0";
     pub const DURATION: &'static str = "a duration like '200 ms', '5 s', '10 min', '1 h'";
     pub const SIZE: &'static str = "a size like '64 kb', '128 mb', '1 gb'";
     pub const TEXT: &'static str = "text";
@@ -42,12 +42,12 @@ impl Opt {
         Opt { required: true, ..self }
     }
 
-    /// The same option where a table is used in a way that accepts something else.
+    /// Returns the same option with other accepted values, for a different use of the table.
     pub const fn accepting(self, accepts: &'static str) -> Opt {
         Opt { accepts, ..self }
     }
 
-    /// An option of a format is declared without the format's name: `charset` is `json.charset` and `csv.charset`.
+    /// Prefixes the name with a format's name: `charset` becomes `json.charset` or `csv.charset`.
     pub fn of_format(&self, format: &str) -> Opt<String> {
         self.named(format!("{format}.{}", self.name))
     }
@@ -68,7 +68,7 @@ impl<N: AsRef<str>> Opt<N> {
         self.name.as_ref()
     }
 
-    /// What `parse` makes of the option. None: the table does not have it, whatever the default is.
+    /// Parses the option with `parse`. Returns `None` if the table does not set it, ignoring the default.
     pub fn given<T>(
         &self,
         options: &mut Options,
@@ -77,18 +77,18 @@ impl<N: AsRef<str>> Opt<N> {
         options.parsed(self.key(), self.accepts, parse)
     }
 
-    /// What `parse` makes of the option, or of its default.
+    /// Parses the option, or else its default, with `parse`.
     pub fn read<T>(&self, options: &mut Options, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, OptionError> {
         let found = self.given(options, &parse)?;
         Ok(found.or_else(|| self.default.and_then(parse)))
     }
 
-    /// As [`Opt::read`], of an option that has a default or must be there.
+    /// Like [`Opt::read`], for an option that has a default or is required.
     pub fn get<T>(&self, options: &mut Options, parse: impl Fn(&str) -> Option<T>) -> Result<T, OptionError> {
         self.read(options, parse)?.ok_or_else(|| self.missing(options))
     }
 
-    /// One of the words that the option accepts, or its default.
+    /// Parses the option, or else its default, as one of `words`.
     pub fn one_of<T: Clone, const W: usize>(
         &self,
         options: &mut Options,
@@ -97,7 +97,7 @@ impl<N: AsRef<str>> Opt<N> {
         self.read(options, word(words))
     }
 
-    /// As [`Opt::one_of`], of an option that has a default or must be there.
+    /// Like [`Opt::one_of`], for an option that has a default or is required.
     pub fn choice<T: Clone, const W: usize>(
         &self,
         options: &mut Options,
@@ -122,7 +122,7 @@ impl<N: AsRef<str>> Opt<N> {
         self.get(options, units::parse_duration_ms)
     }
 
-    /// A limit. 0 leaves no time or room for anything, and means the default.
+    /// Parses a time or size limit. A limit of 0 would allow nothing, so it means the default.
     pub fn limit(&self, options: &mut Options, parse: fn(&str) -> Option<u64>) -> Result<u64, OptionError> {
         let found = self.given(options, parse)?.filter(|limit| *limit > 0);
         found.or_else(|| self.default.and_then(parse)).ok_or_else(|| self.missing(options))
@@ -136,22 +136,22 @@ impl<N: AsRef<str>> Opt<N> {
         self.get(options, units::parse_memory_bytes)
     }
 
-    /// The text of the option as it is; None where it is missing.
+    /// Consumes the option's raw value. Returns `None` if it is not set.
     pub fn take(&self, options: &mut Options) -> Option<String> {
         options.take(self.key())
     }
 
-    /// The text of an option that is parsed elsewhere.
+    /// Returns the option's raw value without consuming it.
     pub fn peek<'a>(&self, options: &'a Options) -> Option<&'a str> {
         options.peek(self.key())
     }
 
-    /// Text that may name secrets; None where it is missing.
+    /// Parses a template, which may reference secrets. Returns `None` if the option is not set.
     pub fn template(&self, options: &mut Options) -> Result<Option<Template>, OptionError> {
         options.template(self.key())
     }
 
-    /// A password or the like: `${secret:name}` only.
+    /// Parses a password or similar, which must be given as `${secret:name}`.
     pub fn secret(&self, options: &mut Options) -> Result<Option<Template>, OptionError> {
         options.secret(self.key())
     }
@@ -160,7 +160,7 @@ impl<N: AsRef<str>> Opt<N> {
         self.error(options, format!("option '{}' is missing, expected {}", self.key(), self.accepts))
     }
 
-    /// `found` is not what the option accepts.
+    /// Builds the error for the unaccepted value `found`.
     pub fn unaccepted(&self, options: &Options, found: &str) -> OptionError {
         options.unaccepted(self.key(), found, self.accepts)
     }
@@ -176,7 +176,7 @@ pub(super) fn word<T: Clone, const W: usize>(words: [(&str, T); W]) -> impl Fn(&
     move |text| words.iter().find(|(word, _)| *word == text).map(|(_, value)| value.clone())
 }
 
-/// As [`word`], in capital or small letters.
+/// Like [`word`], but case-insensitive.
 pub(super) fn word_in_any_case<T: Clone, const W: usize>(words: [(&str, T); W]) -> impl Fn(&str) -> Option<T> {
     move |text| words.iter().find(|(word, _)| word.eq_ignore_ascii_case(text)).map(|(_, value)| value.clone())
 }

@@ -1,11 +1,11 @@
-//! A table's options as they are taken one by one. Every key that a connector asks for is remembered, so that what is
-//! left over is an unknown option, reported with the names that come near it.
+//! A table's options, which parsers consume one by one. Every requested key is recorded, so that a leftover key can be
+//! reported as unknown, with similar names as suggestions.
 
 use crate::error::Error;
 use crate::secret::{Piece, Template, pieces};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What is wrong with one option.
+/// An invalid, missing or unknown table option.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct OptionError {
@@ -20,13 +20,13 @@ impl From<OptionError> for Error {
     }
 }
 
-/// A table's options as text, and which of them have been asked for.
+/// A table's unparsed options, and the keys that parsers have requested.
 #[derive(Clone, Debug)]
 pub struct Options {
     table: String,
     left: BTreeMap<String, String>,
     asked: BTreeSet<String>,
-    /// Options taken as templates: the connector itself looks up their secrets, at each connection.
+    /// Options consumed as templates. The connector resolves their secrets itself, each time it connects.
     templates: BTreeSet<String>,
 }
 
@@ -39,7 +39,7 @@ impl Options {
         &self.table
     }
 
-    /// The text of an option that another parser takes.
+    /// Returns an option's raw value without consuming it.
     pub fn peek(&self, key: &str) -> Option<&str> {
         self.left.get(key).map(String::as_str)
     }
@@ -54,7 +54,7 @@ impl Options {
         self.asked.iter().map(String::as_str)
     }
 
-    /// The text of an option that must be there. `expected`: what it accepts, for the error.
+    /// Consumes a required option. `expected` describes the accepted values, for the error.
     pub fn require(&mut self, key: &str, expected: &str) -> Result<String, OptionError> {
         match self.take(key) {
             Some(value) => Ok(value),
@@ -62,7 +62,7 @@ impl Options {
         }
     }
 
-    /// An option's value, made by `parse`. `expected`: what it accepts, for the error.
+    /// Consumes an option and parses it with `parse`. `expected` describes the accepted values, for the error.
     pub fn parsed<T>(
         &mut self,
         key: &str,
@@ -78,7 +78,7 @@ impl Options {
         }
     }
 
-    /// Text that may name secrets.
+    /// Consumes an option as a template, which may reference secrets.
     pub fn template(&mut self, key: &str) -> Result<Option<Template>, OptionError> {
         let Some(text) = self.take(key) else { return Ok(None) };
         self.templates.insert(key.to_owned());
@@ -86,7 +86,7 @@ impl Options {
         parsed.map(Some).map_err(|error| self.error(key, format!("option '{key}': {error}")))
     }
 
-    /// A password or the like: by reference only. What was found is not repeated.
+    /// Consumes a password or similar, which must be a reference to a secret. Errors never echo the value.
     pub fn secret(&mut self, key: &str) -> Result<Option<Template>, OptionError> {
         match self.template(key)? {
             Some(template) if !template.is_reference() => {
@@ -126,13 +126,13 @@ impl Options {
         })
     }
 
-    /// Marks the options with this prefix as templates that were taken as such `inside`, where their keys have no prefix.
+    /// Copies the template marks of the nested options `inside`, adding `prefix` to their keys.
     pub(super) fn take_over(&mut self, prefix: &str, inside: &Options) {
         self.templates.retain(|key| !key.starts_with(prefix));
         self.templates.extend(inside.templates.iter().map(|key| format!("{prefix}{key}")));
     }
 
-    /// The options that were taken since `before`, as they were.
+    /// Returns the options that were consumed since `before`, with their raw values.
     pub fn taken_since(&self, before: &Options) -> BTreeMap<String, String> {
         let taken = before.left.iter().filter(|(key, _)| !self.left.contains_key(*key));
         taken.map(|(key, text)| (key.clone(), text.clone())).collect()
@@ -148,7 +148,7 @@ impl Options {
         self.templates.contains(key)
     }
 
-    /// Gives the options that are left the text of the SQL again.
+    /// Resets the unconsumed options to their values as written in the SQL.
     pub(super) fn restore(&mut self, written: &BTreeMap<String, String>) {
         for (key, text) in &mut self.left {
             if let Some(written) = written.get(key) {
@@ -157,7 +157,7 @@ impl Options {
         }
     }
 
-    /// Refuses references in options that were taken since `before`: their text has to be known where the job is planned.
+    /// Rejects references in options that were consumed since `before`, because their values must be known at planning time.
     pub fn check_known(&self, before: &Options) -> Result<(), OptionError> {
         let mut taken = before.left.iter().filter(|(key, _)| !self.left.contains_key(*key));
         taken.try_for_each(|(key, text)| self.is_known(key, text))
@@ -169,7 +169,7 @@ impl Options {
             return Ok(());
         }
         let what = format!(
-            "option '{key}': found '{text}', expected its value: it decides how the job is planned, for all places"
+            "option '{key}': found '{text}', expected its value: it decides how the job is planned, for all sites"
         );
         Err(self.error(key, what))
     }
@@ -195,7 +195,7 @@ impl Options {
         OptionError { key: key.to_owned(), message: format!("table `{}`: {what}", self.table) }
     }
 
-    /// At most three names that were asked for and look like `key`, the nearest first.
+    /// Returns up to three requested keys that are similar to `key`, closest first.
     fn near(&self, key: &str) -> Vec<String> {
         let last = key.rsplit(['.', '-']).next().unwrap_or(key);
         let mut ranked: Vec<(usize, &String)> = self
@@ -209,7 +209,7 @@ impl Options {
     }
 }
 
-/// Edits (insert, delete, replace) between two names.
+/// The Levenshtein distance between two names.
 pub(super) fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();

@@ -1,7 +1,7 @@
-//! From `WITH (…)` text to typed connectors. Flink's option names where Flink has one.
+//! Parses `WITH (…)` options into typed connectors. Option names are Flink's where Flink has one.
 //!
-//! A table may be read by one statement and written by another, so a `filesystem` table may carry the options of
-//! both directions; each is checked and only the asked-for side is returned.
+//! A table may be read by one statement and written by another, so a `filesystem` table may have both source and sink
+//! options. Both are checked, and only the requested side is returned.
 
 use super::common::ERROR_TABLE;
 use super::filesystem::Filesystem;
@@ -15,14 +15,14 @@ use super::{Format, Opt, SinkConnector, SourceConnector, format};
 use crate::schema::Schema;
 
 const PREFIX: Opt = Opt::new("print-identifier", Opt::TEXT, "Text before each row.");
-/// All options of `print`.
-const MODEL: Opt = Opt::new("model", Opt::TEXT, "The name in the registry of the model that is judged.").required();
+/// The option of `model-guard`.
+const MODEL: Opt = Opt::new("model", Opt::TEXT, "The registry name of the model that the guard evaluates.").required();
 
 pub const GUARD_OPTIONS: &[&Opt] = &[&MODEL];
 pub const PRINT_OPTIONS: &[&Opt] = &[&PREFIX];
 
 impl SourceConnector {
-    /// As [`SourceConnector::parse_keyed`], of a table without a PRIMARY KEY.
+    /// Like [`SourceConnector::parse_keyed`], for a table without a PRIMARY KEY.
     pub fn parse(options: &mut Options, physical: &Schema) -> Result<(SourceConnector, Option<Format>), OptionError> {
         SourceConnector::parse_keyed(options, physical, &[])
     }
@@ -70,7 +70,7 @@ impl SourceConnector {
         }
     }
 
-    /// Whether records without a value delete rows of the primary key that has these columns. `wanted`: a query uses deletions.
+    /// Whether tombstones delete rows by the primary key with these columns. `wanted` is true if a query uses deletions.
     pub fn deletes(&mut self, primary_key: &[usize], wanted: bool) -> bool {
         let SourceConnector::Kafka(kafka) = self else { return false };
         let deletes = wanted && kafka.deletes_by(primary_key);
@@ -80,7 +80,7 @@ impl SourceConnector {
         deletes
     }
 
-    /// A physical column that the connector itself reads, also if no query does.
+    /// A physical column that the connector itself reads, even if no query does.
     pub fn own_column(&self) -> Option<&str> {
         match self {
             SourceConnector::Mqtt(mqtt) => match &mqtt.dedup.as_ref()?.key {
@@ -91,7 +91,7 @@ impl SourceConnector {
         }
     }
 
-    /// Whether the source comes to an end by itself.
+    /// Whether the source ends by itself.
     pub fn is_bounded(&self) -> bool {
         match self {
             SourceConnector::Filesystem(files) => files.monitor_interval_ms.is_none(),
@@ -103,7 +103,7 @@ impl SourceConnector {
         }
     }
 
-    /// Keeps what the columns at these positions of the physical schema need, in this order: call it when the
+    /// Keeps only the settings of the physical columns at the positions `keep`, in this order. Call it when the
     /// physical schema is pruned.
     pub fn prune(&mut self, keep: &[usize]) {
         match self {
@@ -159,7 +159,7 @@ impl SinkConnector {
             "bridge" => Ok((SinkConnector::Bridge(BridgeSink::parse(options)?), None)),
             "print" => Ok((SinkConnector::Print { prefix: PREFIX.take(options) }, None)),
             "blackhole" => Ok((SinkConnector::Blackhole, None)),
-            // The planner puts the operator that counts in front of it.
+            // The planner inserts the guard's counting operator before this sink.
             "model-guard" => MODEL.text(options).map(|_| (SinkConnector::Blackhole, None)),
             "kafka" | "upsert-kafka" => {
                 let upsert = connector == "upsert-kafka";

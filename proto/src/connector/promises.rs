@@ -1,29 +1,29 @@
-//! What a sink does with updated rows, and what it promises when the job fails.
+//! How a sink handles updates, and its delivery guarantee after a failure.
 
 use serde::{Deserialize, Serialize};
 
-/// What a sink does about rows that are updated and deleted.
+/// How a sink handles updated and deleted rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Changelog {
-    /// It takes inserted rows only.
+    /// The sink accepts only inserts.
     Refused,
-    /// It writes every change, with its kind.
+    /// The sink writes every change with its row kind.
     Raw,
-    /// It keeps the table as it is: writes the newest row of a primary key and removes deleted ones. All rows of a key
-    /// must come to one of its subtasks, in order.
+    /// The sink upserts: it writes the newest row of each primary key and removes deleted rows. All rows of a key must
+    /// reach the same subtask, in order.
     Upsert,
 }
 
-/// What a sink promises when the job fails and comes back.
+/// A sink's delivery guarantee when the job fails and restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Guarantee {
     /// Rows become visible when the checkpoint that covers them has completed.
     ExactlyOnce,
     /// Rows since the last completed checkpoint are written again.
     AtLeastOnce,
-    /// And rows may be lost.
+    /// Rows may be duplicated or lost.
     None,
-    /// They are written again, by their key: what is there in the end is what one writing leaves.
+    /// Rows are written again by key, so the end result is the same as if they were written once.
     Idempotent,
 }
 

@@ -1,7 +1,7 @@
-//! What a table's columns are in a protobuf message: a descriptor set compiled against the schema.
+//! Maps a table's columns to the fields of a protobuf message, by compiling a descriptor set against the schema.
 //!
-//! The planner compiles to find out whether the columns fit, a worker compiles again to read or write. The descriptor
-//! travels in the plan, cut down to the message and what it is made of ([`prune`]).
+//! The planner compiles it to check that the columns fit; a worker compiles it again to read or write. The plan carries
+//! the descriptor, reduced to the message and its dependencies ([`prune`]).
 
 use crate::schema::{DataType, Schema};
 use descriptor::{FieldDescriptor, Label, Pool, Syntax, Type};
@@ -14,10 +14,10 @@ mod message;
 pub use descriptor::{prune, prune_text};
 pub use message::{Message, Target};
 
-/// Of a message's pruned descriptor. Plans are kept by the coordinator, and have a limit of their own.
+/// Maximum size of a pruned descriptor. The coordinator stores plans, which have their own size limit.
 pub const DESCRIPTOR_BYTES_MAX: usize = 128 << 10;
 
-/// Of a file that protoc wrote.
+/// Maximum size of a descriptor file written by protoc.
 pub const FILE_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -25,13 +25,13 @@ pub struct MessageField {
     pub name: String,
     pub number: u32,
     pub shape: Shape,
-    /// Of the fields of one oneof, the last one that was written is there.
+    /// The oneof that the field belongs to. The field of a oneof that was written last wins.
     pub oneof: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Shape {
-    /// `presence`: one that was set to its default can be told from one that was not set.
+    /// `presence`: a field set to its default is distinguishable from an unset field.
     Single {
         kind: Kind,
         presence: bool,
@@ -47,7 +47,7 @@ pub enum Shape {
     },
 }
 
-/// How a value is on the wire.
+/// The protobuf type of a value, which determines its wire encoding.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Kind {
     Double,
@@ -75,21 +75,21 @@ pub enum Kind {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Enum {
     pub declared: Vec<(i32, String)>,
-    /// Each number once, in order, with its first declared name: what it reads as.
+    /// The distinct numbers in order, each with its first declared name, which is used for decoding.
     pub by_number: Vec<(i32, String)>,
 }
 
 impl Enum {
     fn new(declared: Vec<(i32, String)>) -> Enum {
         let mut by_number = declared.clone();
-        // The sort is stable.
+        // The sort is stable, so the first declared name is kept.
         by_number.sort_by_key(|(number, _)| *number);
         by_number.dedup_by_key(|(number, _)| *number);
         Enum { declared, by_number }
     }
 }
 
-/// What a field without value stands for.
+/// The default value of an unset field.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Unset {
     /// Zero, false, empty, the first value of an enum.
@@ -101,13 +101,13 @@ pub enum Unset {
 }
 
 impl Kind {
-    /// Repeated ones may be packed.
+    /// Whether the type is numeric, so that a repeated field may be packed.
     pub const fn is_numeric(&self) -> bool {
         !matches!(self, Kind::String | Kind::Bytes | Kind::Message(_) | Kind::Timestamp)
     }
 }
 
-/// `descriptor` as [`prune_text`] wrote it. The error says which column does not fit.
+/// Compiles a `descriptor` produced by [`prune_text`] against the schema. The error names the column that does not fit.
 pub fn compile(descriptor: &str, message: &str, schema: &Schema) -> Result<Message, String> {
     let pool = Pool::parse(&descriptor::from_text(descriptor)?)?;
     compile_message(&pool, message, schema)
@@ -144,7 +144,7 @@ fn compile_message(pool: &Pool, name: &str, schema: &Schema) -> Result<Message, 
 fn shape(pool: &Pool, field: &FieldDescriptor, syntax: Syntax, ty: &DataType) -> Result<Shape, String> {
     let number = field.number();
     if !(1..=(1 << 29) - 1).contains(&number) {
-        return Err(format!("{number} is no number of a field"));
+        return Err(format!("{number} is not a valid field number"));
     }
     if field.label() == Label::Repeated {
         if let Some((key, value)) = pool.map_entry(field) {

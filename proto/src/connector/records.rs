@@ -1,7 +1,7 @@
-//! The formats of messages: `raw`, `debezium-json`, `protobuf`, `avro`, `avro-confluent`, with Flink's option names.
+//! Options of the message formats `raw`, `debezium-json`, `protobuf`, `avro` and `avro-confluent`, with Flink's names.
 //!
-//! What a column's type has to be is checked here, so that a table that cannot be read or written fails when it is
-//! planned. `prefix` is the format's name, which its options carry.
+//! Column types are checked here, so that a table that cannot be read or written fails at planning time. `prefix` is
+//! the format's name, which prefixes its options.
 
 use super::charset::CHARSET;
 use super::format::{FORMAT, IGNORE_ERRORS, on_error};
@@ -23,7 +23,7 @@ const ENCODING: Opt = Opt::new(
     "How numbers and BOOLEAN are written; in MQTT tables as text, unless it is set.",
 )
 .or("binary");
-/// All options of `raw`, without its name.
+/// All options of `raw`, without the format's prefix.
 pub const RAW_OPTIONS: &[&Opt] = &[&ENCODING, &ENDIANNESS, &RAW_CHARSET];
 
 const SCHEMA_INCLUDE: Opt =
@@ -40,12 +40,12 @@ const DESCRIPTOR_FILE: Opt = Opt::new(
     "File that protoc --include_imports --descriptor_set_out=FILE has written; efctl reads it.",
 )
 .required();
-/// The planner reads the file and puts this in its place.
+/// The planner reads the descriptor file and stores its contents in this option.
 const DESCRIPTOR: &str = "protobuf.descriptor";
 const READ_DEFAULTS: Opt = Opt::new(
     "read-default-values",
     Opt::FLAG,
-    "A field that was not set has its default; otherwise it is NULL, but for plain fields of proto3.",
+    "An unset field has its default value; otherwise it is NULL, except for plain fields of proto3.",
 )
 .or("false");
 const NULL_STRING: Opt =
@@ -56,7 +56,7 @@ const AVRO_ENCODING: Opt = Opt::new("encoding", "'binary'", "Encoding of datums,
 const LEGACY_TIMESTAMPS: Opt = Opt::new(
     "timestamp_mapping.legacy",
     Opt::FLAG,
-    "A TIMESTAMP is a timestamp-millis or -micros, as in older versions of Flink, and no local-timestamp.",
+    "A TIMESTAMP is a timestamp-millis or -micros, as in older versions of Flink, instead of a local-timestamp.",
 )
 .or("true");
 pub const AVRO_OPTIONS: &[&Opt] = &[&LEGACY_TIMESTAMPS, &AVRO_ENCODING];
@@ -77,18 +77,17 @@ const BEARER: Opt = Opt::new("bearer-auth.token", Opt::SECRET, "A token, as a se
 pub const CONFLUENT_OPTIONS: &[&Opt] =
     &[&REGISTRY, &SUBJECT, &BASIC, &BEARER, &BASIC_SOURCE, &BEARER_SOURCE, &LEGACY_TIMESTAMPS, &AVRO_ENCODING];
 
-/// One column is the whole message.
+/// Options of the `raw` format, in which one column is the whole message.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Raw {
     pub on_error: OnError,
     /// `'raw.endianness'` of binary numbers, default big.
     pub big_endian: bool,
-    /// `'raw.encoding'` of BOOLEAN and numbers: text (`ON`, `21.5`) or binary. None: binary, as in Flink, without being
-    /// asked for.
+    /// `'raw.encoding'` of BOOLEAN and numbers: text (`ON`, `21.5`) or binary. `None`: not set, which means binary, as in Flink.
     pub text: Option<bool>,
 }
 
-/// `{"before":…,"after":…,"op":"u"}`: rows and how they change.
+/// Options of `debezium-json`, whose change events look like `{"before":…,"after":…,"op":"u"}`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DebeziumJson {
     pub json: Json,
@@ -101,15 +100,15 @@ pub struct Protobuf {
     pub on_error: OnError,
     /// `'protobuf.message-class-name'`: full name of the message, `package.Message`.
     pub message: String,
-    /// The message and what it is made of, as [`protobuf::prune`] wrote it: no process but the planner's reads a file.
+    /// The message and its dependencies, as produced by [`protobuf::prune`], so that only the planner's process reads the file.
     pub descriptor: String,
-    /// `'protobuf.read-default-values'`: a field that is not there has its default, not NULL.
+    /// `'protobuf.read-default-values'`: an unset field has its default value instead of NULL.
     pub read_defaults: bool,
     /// `'protobuf.write-null-string-literal'`: text for NULL in arrays and maps of strings.
     pub null_string: String,
 }
 
-/// Bare binary datums, of the schema that follows from the table's columns.
+/// Options of `avro`: bare binary datums, whose schema is derived from the table's columns.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Avro {
     pub on_error: OnError,
@@ -118,13 +117,13 @@ pub struct Avro {
     pub legacy_timestamps: bool,
 }
 
-/// Datums behind the id that their schema has in a registry.
+/// Options of `avro-confluent`: datums prefixed with their schema's id in a schema registry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AvroConfluent {
     pub avro: Avro,
-    /// Without a `/` at its end.
+    /// The registry's URL, without a trailing `/`.
     pub url: String,
-    /// What a sink registers its schema under.
+    /// The subject under which a sink registers its schema.
     pub subject: Option<String>,
     pub auth: RegistryAuth,
 }
@@ -218,7 +217,7 @@ fn avro_name(name: &str) -> Result<(), String> {
     let first = name.chars().next().is_some_and(|c| c.is_ascii_alphabetic() || c == '_');
     match first && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
         true => Ok(()),
-        false => Err(format!("avro has no field '{name}', expected letters, digits and '_' in its name")),
+        false => Err(format!("'{name}' is not a valid avro field name, expected letters, digits and '_' in its name")),
     }
 }
 

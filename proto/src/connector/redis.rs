@@ -14,9 +14,9 @@ const URL: Opt = Opt::new(
 .required();
 const USERNAME: Opt = Opt::new("username", Opt::TEXT, "Name of the user at the server.");
 const PASSWORD: Opt = Opt::new("password", Opt::SECRET, "The user's password, as a secret.");
-const CONNECT: Opt = Opt::new("connect.timeout", Opt::DURATION, "Longest wait for a connection.").or("10 s");
-const COMMAND: Opt = Opt::new("command.timeout", Opt::DURATION, "Longest wait for an answer.").or("10 s");
-/// HTTP's name for it is taken too.
+const CONNECT: Opt = Opt::new("connect.timeout", Opt::DURATION, "Timeout for connecting.").or("10 s");
+const COMMAND: Opt = Opt::new("command.timeout", Opt::DURATION, "Timeout for a response.").or("10 s");
+/// The HTTP connector's name for the timeout is accepted too.
 const REQUEST: Opt = Opt { name: "request.timeout", help: "The same as command.timeout.", ..COMMAND };
 const KEY_PREFIX: Opt = Opt::new("key.prefix", Opt::TEXT, "Text before the values of the PRIMARY KEY in a key.").or("");
 const KEY_SEPARATOR: Opt =
@@ -48,7 +48,7 @@ pub const OPTIONS: &[&Opt] = &[
     &http_sink::MAX_RETRIES,
 ];
 
-/// A Redis server and the login there.
+/// Address, credentials and timeouts of a Redis server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RedisServer {
     pub host: String,
@@ -58,7 +58,7 @@ pub struct RedisServer {
     pub username: Option<Template>,
     pub password: Option<Template>,
     pub connect_timeout_ms: u64,
-    /// The longest silence while answers are awaited.
+    /// Maximum time without any data while responses are pending.
     pub command_timeout_ms: u64,
 }
 
@@ -87,7 +87,7 @@ impl RedisServer {
         Ok(RedisServer { host, port, database, tls, username, password, connect_timeout_ms, command_timeout_ms })
     }
 
-    /// For people; without the user.
+    /// The server's URL for display, without the user.
     pub fn describe(&self) -> String {
         let scheme = if self.tls { "rediss" } else { "redis" };
         let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
@@ -95,12 +95,12 @@ impl RedisServer {
     }
 }
 
-/// `'key.prefix'` and `'key.separator'`.
+/// Parses `'key.prefix'` and `'key.separator'`.
 pub(super) fn key(options: &mut Options) -> Result<(String, String), OptionError> {
     Ok((KEY_PREFIX.text(options)?, KEY_SEPARATOR.text(options)?))
 }
 
-/// `redis://host[:port][/database]`.
+/// Parses `redis://host[:port][/database]`.
 fn address(url: &str) -> Option<(bool, String, u16, u32)> {
     let (tls, rest) = match url.strip_prefix("redis://") {
         Some(rest) => (false, rest),
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_silence_has_two_names() {
+    fn command_timeout_has_two_names() {
         let none: &[(&str, &str)] = &[];
         for (more, expected) in [
             (none, 10_000),

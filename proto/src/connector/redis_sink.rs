@@ -1,7 +1,7 @@
-//! `'connector' = 'redis'` of a table that is written: where the server is, and what becomes of a row there.
+//! `'connector' = 'redis'` as a sink: the server, and how rows are stored.
 //!
-//! Strings and hashes are upserted by the table's PRIMARY KEY and take updates and deletions; streams and channels only
-//! take rows that are inserted. Option names are those of Flink's JDBC sink where they mean the same.
+//! Strings and hashes are upserted by the table's PRIMARY KEY and accept updates and deletions; streams and channels
+//! accept only inserts. Option names are those of Flink's JDBC sink where they mean the same.
 
 use super::options::{OptionError, Options};
 use super::redis::RedisServer;
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub(super) const MODE: Opt = Opt::new(
     "mode",
     "'string', 'hash', 'stream' or 'pubsub'",
-    "What a row becomes; a table that is only looked up holds strings, unless it is set.",
+    "How a row is stored; for a table that is only looked up, the default is string.",
 )
 .required();
 pub(super) const KEY: Opt =
@@ -20,14 +20,14 @@ pub(super) const KEY: Opt =
 pub(super) const TTL: Opt = Opt::new(
     "ttl",
     "a duration of at least 1 ms like '10 min', '7 d'",
-    "A key that is not written again for so long expires.",
+    "A key expires if it is not written again for this long.",
 );
 pub(super) const STREAM_MAXLEN: Opt =
     Opt::new("stream.maxlen", Opt::COUNT, "About how many entries of a stream are kept.");
 pub(super) const FLUSH_ROWS: Opt =
-    Opt::new("sink.buffer-flush.max-rows", Opt::COUNT, "A batch is sent when so many rows wait.").or("1000");
+    Opt::new("sink.buffer-flush.max-rows", Opt::COUNT, "A batch is sent when this many rows are buffered.").or("1000");
 pub(super) const FLUSH_INTERVAL: Opt =
-    Opt::new("sink.buffer-flush.interval", Opt::DURATION, "A batch is sent after this time; '0 s': not by time.")
+    Opt::new("sink.buffer-flush.interval", Opt::DURATION, "A batch is sent after this time; '0 s' disables the timer.")
         .or("1 s");
 pub(super) const GUARANTEE: Opt = Opt::new(
     "sink.delivery-guarantee",
@@ -44,28 +44,28 @@ pub struct RedisSink {
     pub key: Option<String>,
     /// `'key.prefix'`, before the key's values.
     pub key_prefix: String,
-    /// `'key.separator'`, between them.
+    /// `'key.separator'`, between the key's values.
     pub key_separator: String,
     /// `'ttl'`: a key that is not written again for this long expires.
     pub ttl_ms: Option<u64>,
-    /// `'stream.maxlen'`: about so many entries are kept of a stream.
+    /// `'stream.maxlen'`: approximate number of entries that a stream retains.
     pub stream_maxlen: Option<u64>,
     /// `'sink.buffer-flush.max-rows'`.
     pub flush_rows: u64,
-    /// `'sink.buffer-flush.interval'`; 0: only by rows and at checkpoints.
+    /// `'sink.buffer-flush.interval'`. 0: flush only by row count and at checkpoints.
     pub flush_interval_ms: u64,
     /// `'sink.delivery-guarantee' = 'exactly-once'`: rows are written when their checkpoint is recorded.
     pub exactly_once: bool,
-    /// `'sink.max-retries'` of one batch. None: for ever, with back-pressure.
+    /// `'sink.max-retries'` per batch. `None`: retry forever, with backpressure.
     pub max_retries: Option<u32>,
 }
 
-/// What a row becomes.
+/// How a row is stored in Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RedisMode {
-    /// `SET`: the row in the table's format, or the only column that is not of the key as text. Deletions: `DEL`.
+    /// `SET`: the row in the table's format, or the only non-key column as text. Deletions use `DEL`.
     String,
-    /// `HSET`: a field for each column that is not of the key, as text; NULL is no field. Deletions: `DEL`.
+    /// `HSET`: one field per non-key column, as text; NULL columns are omitted. Deletions use `DEL`.
     Hash,
     /// `XADD`: an entry with a field for each column, or with one field `value` that holds the row in the format.
     Stream,
@@ -83,7 +83,7 @@ impl RedisMode {
         }
     }
 
-    /// Rows are known by their key, so that the same row twice is one.
+    /// Whether rows are identified by key, so that writing a row twice is idempotent.
     pub const fn upserts(self) -> bool {
         matches!(self, RedisMode::String | RedisMode::Hash)
     }
@@ -117,7 +117,7 @@ impl RedisSink {
             exactly_once: GUARANTEE.choice(options, [("at-least-once", false), ("exactly-once", true)])?,
             max_retries: http_sink::MAX_RETRIES.read(options, units::parse_number)?,
         };
-        // What concerns this table where it is looked up is checked there.
+        // Skip the lookup options: they are checked when the table is used for lookups.
         options.with_prefix("lookup.");
         sink.check_key(options, schema, primary_key)?;
         sink.check_mode(options)?;
@@ -140,13 +140,12 @@ impl RedisSink {
                 return Err(MODE.error(options, what));
             }
             (None, []) => {
-                let what = format!(
-                    "option 'key' is missing, expected the name of a {mode}, or a PRIMARY KEY for one each key"
-                );
+                let what =
+                    format!("option 'key' is missing, expected the name of a {mode}, or a PRIMARY KEY for one per key");
                 return Err(KEY.error(options, what));
             }
             (Some(_), [_, ..]) => {
-                let what = "option 'key': the PRIMARY KEY makes the keys of this table, expected one of both";
+                let what = "option 'key': the PRIMARY KEY makes the keys of this table, expected only one of them";
                 return Err(KEY.error(options, what));
             }
             (Some(key), []) if key.is_empty() => return Err(KEY.unaccepted(options, key)),
@@ -179,7 +178,7 @@ impl RedisSink {
         Ok(())
     }
 
-    /// How a whole row is written. None: as text, column by column.
+    /// Parses the format of a whole row. `None`: each column is written as text.
     fn format(
         &self,
         options: &mut Options,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 pub(super) const DATE_ORDER: Opt = Opt::new(
     "date-order",
     "'day-first' or 'month-first'",
-    "Which comes first in 01/02/2026; without it, what the text makes certain.",
+    "Which comes first in 01/02/2026; without it, the order is detected from unambiguous dates.",
 );
 pub(super) const EPOCH_UNIT: Opt = Opt::new(
     "epoch-unit",
@@ -15,7 +15,7 @@ pub(super) const EPOCH_UNIT: Opt = Opt::new(
     "Unit of times that are numbers; without it, their size decides.",
 );
 
-/// None: the option is not set.
+/// Options for parsing ambiguous dates and times. A field is `None` if its option is not set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Spelling {
@@ -23,14 +23,14 @@ pub struct Spelling {
     pub epoch_unit: Option<EpochUnit>,
 }
 
-/// Which comes first in `01/02/2026`.
+/// Whether the day or the month comes first in `01/02/2026`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DateOrder {
     DayFirst,
     MonthFirst,
 }
 
-/// What a number in a column of times counts since 1970.
+/// The unit of numeric timestamps, counted from 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EpochUnit {
     Seconds,
@@ -39,7 +39,7 @@ pub enum EpochUnit {
     Nanos,
 }
 
-/// `format`: the name of the format, which its options carry.
+/// Parses the time options. `format` is the format's name, which prefixes its options.
 pub(super) fn spelling(options: &mut Options, format: &str) -> Result<Spelling, OptionError> {
     let date_order = DATE_ORDER
         .of_format(format)

@@ -1,6 +1,6 @@
-//! Text of single option values: durations, memory sizes, booleans, points in time. Flink's spellings.
+//! Parsers for single option values in Flink's syntax: durations, memory sizes, booleans, timestamps.
 //!
-//! Pure; the caller knows the key and makes the error message.
+//! The caller knows the option's key and builds the error message.
 
 use chrono::NaiveDate;
 use std::str::FromStr;
@@ -12,7 +12,7 @@ pub fn parse_duration_ms(text: &str) -> Option<u64> {
     us.is_multiple_of(1_000).then_some(us / 1_000)
 }
 
-/// As [`parse_duration_ms`], in microseconds (`250 us`).
+/// Like [`parse_duration_ms`], in microseconds (`250 us`).
 pub fn parse_duration_us(text: &str) -> Option<u64> {
     let (number, unit) = number_and_unit(text)?;
     let us: u64 = match unit.as_str() {
@@ -41,13 +41,13 @@ pub fn parse_memory_bytes(text: &str) -> Option<u64> {
     number.checked_mul(1u64 << shift)
 }
 
-/// The least memory for state.
+/// Minimum memory for state.
 pub const MEMORY_BYTES_MIN: u64 = 1 << 20;
 
-/// What [`parse_state_memory`] takes.
+/// Describes the values that [`parse_state_memory`] accepts.
 pub const MEMORY_ACCEPTED: &str = "a size like '512 mb', 1 mb at least, or a share of the machine's memory like '50 %'";
 
-/// Memory for state, as `--memory` and `SET 'worker.memory'` have it, on a machine with so much.
+/// Parses the state memory of `--memory` and `SET 'worker.memory'`. A percentage refers to `machine_bytes`.
 pub fn parse_state_memory(text: &str, machine_bytes: u64) -> Option<u64> {
     let Some(share) = text.trim().strip_suffix('%') else {
         return parse_memory_bytes(text).filter(|bytes| *bytes >= MEMORY_BYTES_MIN);
@@ -74,7 +74,8 @@ pub fn parse_boolean(text: &str) -> Option<bool> {
     }
 }
 
-/// `2026-03-14`, `2026-03-14 06:59:00`, `2026-03-14T06:59:00.273`, a `Z` behind allowed: ms since the epoch, UTC.
+/// Parses `2026-03-14`, `2026-03-14 06:59:00` or `2026-03-14T06:59:00.273`, with an optional trailing `Z`, into UTC
+/// milliseconds since 1970.
 pub fn parse_instant_ms(text: &str) -> Option<i64> {
     let text = text.trim();
     let text = text.strip_suffix('Z').unwrap_or(text);

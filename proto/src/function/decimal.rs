@@ -1,16 +1,16 @@
-//! The decimal type of a calculation, by Flink's rules. A result that would need more than 38 digits keeps the digits
-//! before its point and gives up digits behind it, though never the first six.
+//! Result types of decimal arithmetic, by Flink's rules. A result that would need more than 38 digits keeps its integer
+//! digits and reduces its scale, but not below six.
 
 use crate::schema::DataType;
 
 const DIGITS_MAX: i32 = 38;
-/// Behind the point: what a quotient has at least, and what a result of 38 digits keeps.
+/// Minimum scale of a quotient, and of a result that is reduced to 38 digits.
 const SCALE_KEPT: i32 = 6;
 
-/// (precision, scale)
+/// The precision and scale of a decimal type.
 pub type Digits = (i32, i32);
 
-/// The digits of an exact number; None for other types.
+/// Precision and scale of an exact numeric type; `None` for other types.
 pub fn digits(ty: &DataType) -> Option<(u8, i8)> {
     Some(match ty {
         DataType::Int8 => (3, 0),
@@ -22,7 +22,7 @@ pub fn digits(ty: &DataType) -> Option<(u8, i8)> {
     })
 }
 
-/// TINYINT, SMALLINT, INT or BIGINT.
+/// Whether the type is TINYINT, SMALLINT, INT or BIGINT.
 pub fn is_integer(ty: &DataType) -> bool {
     !matches!(ty, DataType::Decimal { .. }) && digits(ty).is_some()
 }
@@ -36,7 +36,7 @@ fn bounded((precision, scale): Digits) -> DataType {
     DataType::Decimal { precision: precision as u8, scale: scale as i8 }
 }
 
-/// Of a sum and of a difference.
+/// The result type of an addition or subtraction.
 pub fn sum((p1, s1): Digits, (p2, s2): Digits) -> DataType {
     let scale = s1.max(s2);
     bounded((scale + (p1 - s1).max(p2 - s2) + 1, scale))
@@ -56,7 +56,7 @@ pub fn remainder((p1, s1): Digits, (p2, s2): Digits) -> DataType {
     bounded(((p1 - s1).min(p2 - s2) + scale, scale))
 }
 
-/// Of a number rounded to `to` digits behind its point: rounding up may make one digit more.
+/// The result type of rounding to `to` fractional digits. Rounding up may add an integer digit.
 pub fn rounded(precision: u8, scale: i8, to: i64) -> DataType {
     let whole = precision as i32 - scale as i32;
     if to >= scale as i64 {
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn beyond_38_digits_the_whole_part_is_kept_and_six_digits_behind_the_point() {
+    fn beyond_38_digits_integer_part_and_scale_six_are_kept() {
         assert_eq!(product((38, 10), (38, 10)), dec(38, 6));
         assert_eq!(sum((38, 10), (38, 10)), dec(38, 9));
         assert_eq!(sum((38, 2), (38, 2)), dec(38, 2));

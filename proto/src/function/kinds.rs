@@ -1,13 +1,13 @@
-//! What an argument of a core function may be. Kinds are bits: `TEXT | TIME` takes strings and times. A NULL without a type is
-//! taken wherever its type follows from the kind.
+//! The kinds of arguments that a built-in function accepts. Kinds are bit flags: `TEXT | TIME` accepts strings and
+//! times. An untyped NULL is accepted wherever its type follows from the kind.
 
 use crate::schema::DataType;
 
 pub const ANY: u32 = 1;
 pub const TEXT: u32 = 1 << 1;
-/// A string, or a number as its text.
+/// A string, or a number converted to a string.
 pub const DIGITS: u32 = 1 << 2;
-/// A string, or any single value as its text.
+/// A string, or any scalar value converted to a string.
 pub const WORDS: u32 = 1 << 3;
 /// A regular expression.
 pub const REGEX: u32 = 1 << 4;
@@ -28,13 +28,13 @@ pub const ROW: u32 = 1 << 14;
 pub const TEXTS: u32 = 1 << 15;
 /// A DOUBLE, or an array of them.
 pub const SHARES: u32 = 1 << 16;
-/// What can be written as JSON. Keys of objects are strings.
+/// Any value that can be written as JSON. Map keys must be strings.
 pub const JSON: u32 = 1 << 17;
-/// What the array before it may hold.
+/// A value of the item type of the preceding array argument.
 pub const ITEM: u32 = 1 << 18;
-/// What the map before it may have as a key.
+/// A value of the key type of the preceding map argument.
 pub const KEY: u32 = 1 << 19;
-/// Whole numbers beside a decimal get the digits of their types.
+/// An operand of exact arithmetic: an integer combined with a decimal has the precision of its type.
 pub const EXACT: u32 = 1 << 20;
 /// Values, arrays and maps that all have one type.
 pub const SAME: u32 = 1 << 21;
@@ -44,12 +44,12 @@ pub const SAME_MAPS: u32 = 1 << 23;
 pub(super) const TEXTUAL: u32 = TEXT | DIGITS | WORDS | REGEX | DATES;
 pub const SAME_TYPE: u32 = SAME | SAME_ARRAYS | SAME_MAPS;
 
-/// The argument may be missing.
+/// The argument is optional.
 pub const OPT: u32 = 1 << 30;
-/// The argument may come any number of times; the last ones with this mark repeat together.
+/// The argument may be repeated any number of times. The trailing arguments with this flag repeat as a group.
 pub const MANY: u32 = 1 << 31;
 
-/// All kinds that take values of this type.
+/// All kinds that accept values of this type.
 pub fn of(ty: &DataType) -> u32 {
     let json = if writes(ty) { JSON } else { 0 };
     let any = ANY | ITEM | KEY | EXACT | SAME | json;

@@ -1,4 +1,4 @@
-//! Functions of one's own: what a WebAssembly module says that it has, read without running it.
+//! User-defined functions: reads the declarations of a WebAssembly module without running it.
 //!
 //! The custom section `edgeflow` of the module holds a line for each function, in SQL's types:
 //!
@@ -10,13 +10,13 @@
 
 use crate::keys::hash_bytes;
 
-/// Bytes of a module. It travels with the plan, and stands in the log of the coordinators.
+/// Maximum size of a module, which is part of the plan and is stored in the coordinators' log.
 pub const MODULE_BYTES_MAX: usize = 192 << 10;
 
-/// The custom section.
+/// Name of the custom section that holds the declarations.
 pub const SECTION: &str = "edgeflow";
 
-/// Between the name of a function and the digest of its module, where a plan calls it.
+/// Separates the function's name from its module's digest in a plan's reference.
 const AT: char = '@';
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -29,52 +29,52 @@ pub enum Form {
     Aggregate,
 }
 
-/// A function as its module declares it.
+/// A user-defined function as its module declares it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Declared {
     pub form: Form,
     /// The function's name, and that of its export; an aggregate exports `name_add` and others.
     pub name: String,
-    /// In parentheses, as written.
+    /// The argument types between the parentheses, as written.
     pub arguments: String,
     pub result: String,
-    /// An aggregate that can take rows back.
+    /// The function is an aggregate that can retract rows.
     pub retracts: bool,
 }
 
-/// What the exports of an aggregate are called: behind its name.
+/// Suffixes that an aggregate's exports add to its name.
 pub const ADD: &str = "_add";
 pub const REMOVE: &str = "_remove";
 pub const MERGE: &str = "_merge";
 pub const RESULT: &str = "_result";
 
-/// By what a plan calls a function.
+/// Builds the reference by which a plan calls a function: `name@digest`.
 pub fn reference(name: &str, digest: &str) -> String {
     format!("{name}{AT}{digest}")
 }
 
-/// Name and digest of a [`reference`]; None for functions of EdgeFlow's.
+/// Splits a [`reference`] into name and digest. Returns `None` for EdgeFlow's own functions.
 pub fn of_reference(reference: &str) -> Option<(&str, &str)> {
     reference.split_once(AT)
 }
 
-/// The name by which people know the function.
+/// The function's name as shown to users, without the digest.
 pub fn shown(reference: &str) -> &str {
     of_reference(reference).map_or(reference, |(name, _)| name)
 }
 
-/// By which a plan knows the module.
+/// The digest that identifies the module in a plan.
 pub fn digest(module: &[u8]) -> String {
     format!("{:016x}", hash_bytes(module))
 }
 
-/// The custom section of what stands for functions that are part of the program.
+/// Name of the custom section that marks a placeholder module for native functions, which are linked into the binary.
 const NATIVE: &str = "edgeflow native";
 
-/// A module without code, which declares functions that are part of the program.
+/// Builds a module without code that declares native functions, which are linked into the binary.
 pub fn native(declarations: &[&str]) -> Vec<u8> {
     let length = |bytes: &[u8], out: &mut Vec<u8>| {
-        // LEB128 of three bytes.
+        // LEB128, padded to three bytes.
         let length = bytes.len() as u32;
         out.extend([length as u8 | 0x80, (length >> 7) as u8 | 0x80, (length >> 14) as u8 & 0x7f]);
         out.extend_from_slice(bytes);
@@ -105,7 +105,7 @@ pub fn read(module: &[u8]) -> Result<Vec<Declared>, String> {
     let Some(mut rest) = module.strip_prefix(b"\0asm\x01\0\0\0") else {
         return Err(match module.starts_with(b"\0asm") {
             true => "a WebAssembly component or a later version; expected: a module of version 1".into(),
-            false => "no WebAssembly module".into(),
+            false => "not a WebAssembly module".into(),
         });
     };
     let (mut text, mut exports) = (String::new(), Vec::new());
@@ -129,7 +129,8 @@ pub fn read(module: &[u8]) -> Result<Vec<Declared>, String> {
     }
     let mut declared = Vec::new();
     for line in text.split(['\n', '\0']).map(str::trim).filter(|line| !line.is_empty()) {
-        let mut function = declaration(line).ok_or_else(|| format!("section `{SECTION}` says `{line}`; {ACCEPTED}"))?;
+        let mut function =
+            declaration(line).ok_or_else(|| format!("section `{SECTION}` contains `{line}`; {ACCEPTED}"))?;
         let has = |end: &str| exports.iter().any(|export| export.strip_suffix(end) == Some(&function.name));
         let ends: &[&str] = if function.form == Form::Aggregate { &[ADD, MERGE, RESULT] } else { &[""] };
         if let Some(end) = ends.iter().find(|end| !has(end) && !is_native(module)) {
@@ -176,7 +177,7 @@ fn cut_short() -> String {
     "the module is cut short".into()
 }
 
-/// A length and as many bytes.
+/// Reads a length-prefixed byte string.
 fn taken<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], String> {
     let length = number(bytes)? as usize;
     let (taken, rest) = bytes.split_at_checked(length).ok_or_else(cut_short)?;
@@ -184,7 +185,7 @@ fn taken<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], String> {
     Ok(taken)
 }
 
-/// LEB128, at most 32 bits.
+/// Reads a LEB128 number of at most 32 bits.
 fn number(bytes: &mut &[u8]) -> Result<u32, String> {
     let mut value = 0;
     for shift in (0..35).step_by(7) {
@@ -244,9 +245,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_module_of_functions_is_refused_in_words() {
+    fn invalid_module_is_refused_with_a_reason() {
         let wrong = [
-            (b"(module)".to_vec(), "no WebAssembly module"),
+            (b"(module)".to_vec(), "not a WebAssembly module"),
             (b"\0asm\x0d\0\x01\0".to_vec(), "a WebAssembly component"),
             (module("", &["f"]), "without the section `edgeflow`"),
             (module("scalar f(DOUBLE) RETURNS DOUBLE", &["g"]), "`f` is not exported"),

@@ -1,32 +1,32 @@
-//! Regular expressions of java.util.regex in the syntax of the crates `regex` and `fancy_regex`. The syntaxes are alike, but the
-//! same signs mean less in Java: `\w`, `\d`, `\s` and `(?i)` know ASCII only, `.` leaves out all ends of lines, and `$` stands
-//! before the last one, too.
+//! Translates java.util.regex expressions to the syntax of the crates `regex` and `fancy_regex`. The syntaxes are
+//! similar, but in Java `\w`, `\d`, `\s` and `(?i)` cover only ASCII, `.` excludes all line terminators, and `$` also
+//! matches before a final line terminator.
 
 use std::fmt::Write;
 
 const LINE_ENDS: &str = r"\n\r\x{85}\x{2028}\x{2029}";
 const SPACES: &str = r"\x20\t\n\x0B\f\r";
 
-/// Classes that know ASCII only, also in Java.
+/// POSIX classes, which cover only ASCII, as in Java.
 const POSIX: [&str; 13] = [
     "Lower", "Upper", "ASCII", "Alpha", "Digit", "Alnum", "Punct", "Graph", "Print", "Blank", "Cntrl", "XDigit",
     "Space",
 ];
 
-/// Groups inside one another.
+/// Maximum nesting depth of groups and classes.
 const LEVELS_MAX: usize = 200;
 
 #[derive(Clone, Copy, Default)]
 struct Flags {
-    /// `i`: letters of both cases.
+    /// `i`: case-insensitive matching.
     ignores_case: bool,
-    /// `u`: of all alphabets.
+    /// `u`: case-insensitive matching covers all of Unicode.
     all_letters: bool,
-    /// `s`: `.` takes ends of lines, too.
+    /// `s`: `.` also matches line terminators.
     dot_takes_all: bool,
-    /// `m`: `^` and `$` stand at each line.
+    /// `m`: `^` and `$` match at each line.
     lines: bool,
-    /// `x`: spaces and what follows a `#` mean nothing.
+    /// `x`: whitespace and `#` comments are ignored.
     comments: bool,
 }
 
@@ -35,14 +35,14 @@ struct Writer<'p> {
     rest: std::iter::Peekable<std::str::Chars<'p>>,
     out: String,
     flags: Flags,
-    /// Those before each group that is open.
+    /// The flags that were in effect before each open group.
     outside: Vec<Flags>,
 }
 
-/// The end of the text, also before a last end of line: what `$` becomes.
+/// The translation of `$`: the end of the input, or the position before a final line terminator.
 pub const END: &str = r"(?=(?:\r\n|[\n\r\x{85}\x{2028}\x{2029}])?\z)";
 
-/// The same expression for those crates, which name most mistakes.
+/// Translates a Java pattern. Most syntax errors are left for the regex crates to report.
 pub fn translated(pattern: &str) -> Result<String, String> {
     let mut writer = Writer {
         pattern,
@@ -100,7 +100,7 @@ impl Writer<'_> {
         Err(format!("regular expression '{}': {what}", self.pattern))
     }
 
-    /// A character that stands for itself, outside of a class.
+    /// Writes a literal character outside a class.
     fn letter(&mut self, c: char) {
         if self.flags.ignores_case && self.flags.all_letters {
             let _ = write!(self.out, "(?i:{})", escaped(c));
@@ -111,7 +111,7 @@ impl Writer<'_> {
         }
     }
 
-    /// `(`, and what a `?` behind it says.
+    /// Translates `(`, and the group type or flags after a `?`.
     fn open(&mut self) -> Result<(), String> {
         if self.outside.len() == LEVELS_MAX {
             return self.wrong(&format!("more than {LEVELS_MAX} groups inside one another"));
@@ -122,7 +122,7 @@ impl Writer<'_> {
         }
         self.rest.next();
         match self.rest.peek() {
-            // Flags, for a group of their own or for the rest of this one.
+            // Flags, which apply to their own group or to the rest of the current one.
             Some(c) if c.is_ascii_alphabetic() || matches!(c, '-' | ':') => {
                 let before = self.flags;
                 let mut is_on = true;
@@ -134,7 +134,7 @@ impl Writer<'_> {
                         Some('s') => self.flags.dot_takes_all = is_on,
                         Some('m') => self.flags.lines = is_on,
                         Some('x') => self.flags.comments = is_on,
-                        // Only \n ends a line: `.` and `$` are stricter without it.
+                        // `d` (only \n ends a line) is ignored; `.` and `$` are stricter without it.
                         Some('d') => {}
                         Some(':') => {
                             self.outside.push(before);
@@ -155,12 +155,12 @@ impl Writer<'_> {
         }
     }
 
-    /// The name of a group, up to the `>` behind it.
+    /// Reads a group's name, up to the closing `>`.
     fn name(&mut self) -> String {
         std::iter::from_fn(|| self.rest.next_if(char::is_ascii_alphanumeric)).collect()
     }
 
-    /// What follows a backslash.
+    /// Translates the escape sequence after a backslash.
     fn escape(&mut self, in_class: bool) -> Result<(), String> {
         let Some(c) = self.rest.next() else { return self.wrong("a backslash at its end") };
         let class = |items: &str| if in_class { items.to_string() } else { format!("[{items}]") };
@@ -217,13 +217,13 @@ impl Writer<'_> {
                 return Ok(());
             }
             'E' => return Ok(()),
-            c if c.is_ascii_alphanumeric() => return self.wrong(&format!("\\{c} means nothing")),
+            c if c.is_ascii_alphanumeric() => return self.wrong(&format!("\\{c} is not a known escape sequence")),
             c => escaped(c),
         };
         self.put(&text)
     }
 
-    /// So many hexadecimal digits.
+    /// Reads a character code of `digits` hexadecimal digits.
     fn code(&mut self, digits: usize) -> Result<String, String> {
         let code: String = self.rest.by_ref().take(digits).collect();
         match u32::from_str_radix(&code, 16).ok().and_then(char::from_u32) {
@@ -232,7 +232,7 @@ impl Writer<'_> {
         }
     }
 
-    /// `\p{…}`
+    /// Translates a Unicode property, `\p{…}`.
     fn property(&mut self, sign: char) -> Result<String, String> {
         let name: String = match self.rest.next() {
             Some('{') => std::iter::from_fn(|| self.rest.next_if(|c| *c != '}')).collect(),
@@ -247,7 +247,7 @@ impl Writer<'_> {
         })
     }
 
-    /// `[…]`, from behind the first bracket.
+    /// Translates a character class `[…]`, starting after the opening bracket.
     fn class(&mut self, level: usize) -> Result<(), String> {
         if level > LEVELS_MAX {
             return self.wrong(&format!("more than {LEVELS_MAX} classes inside one another"));
@@ -278,7 +278,7 @@ impl Writer<'_> {
                     self.escape(true)?;
                     None
                 }
-                // From the letter before to the next one.
+                // A range from the previous character to the next one.
                 '-' if last.is_some() && self.rest.peek().is_some_and(|c| !matches!(c, ']' | '[' | '\\')) => {
                     let (from, to) = (last.unwrap_or(c), self.rest.next().unwrap_or(c));
                     let _ = write!(self.out, "-{}", escaped(to));
@@ -308,7 +308,7 @@ impl Writer<'_> {
         self.wrong("a [ without its ]")
     }
 
-    /// `[:alpha:]` behind its first bracket: not Java's, but SQL's patterns and those of older plans have it.
+    /// Reads `[:alpha:]` after its opening bracket. Java lacks this syntax, but SQL patterns and older plans use it.
     fn named_class(&mut self) -> Option<String> {
         const CHARS_MAX: usize = 12;
         let inside: String = self.rest.clone().take(CHARS_MAX).take_while(|c| *c != ']').collect();
@@ -317,7 +317,7 @@ impl Writer<'_> {
         Some(name)
     }
 
-    /// The same letters of the other case.
+    /// Adds the letters of the range in the opposite case.
     fn other_case(&mut self, from: char, to: char) {
         for (low, high, other) in [('a', 'z', 'A'), ('A', 'Z', 'a')] {
             let (first, last) = (from.max(low), to.min(high));
@@ -329,7 +329,7 @@ impl Writer<'_> {
     }
 }
 
-/// A character that means nothing else. Others may get a meaning by a backslash.
+/// Escapes a literal character only if necessary, because a backslash could give other characters a special meaning.
 fn escaped(c: char) -> String {
     match c {
         '\\' | '.' | '+' | '*' | '?' | '(' | ')' | '|' | '[' | ']' | '{' | '}' | '^' | '$' | '#' | '&' | '-' | '~' => {
@@ -345,7 +345,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mistakes_are_told_with_the_expression() {
+    fn errors_quote_the_expression() {
         for pattern in ["a\\", "[a", "(?y)a", r"\u12", r"\j", &"(".repeat(1000), &"[".repeat(1000)] {
             let error = translated(pattern).expect_err(pattern);
             assert!(error.starts_with("regular expression '"), "{error}");

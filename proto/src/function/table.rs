@@ -1,12 +1,11 @@
-//! The core functions, one row each:
+//! The built-in functions, one row each:
 //!
 //! - its id in this code, its name in stored plans, which never changes, and its names in SQL;
-//! - what it takes, for the messages, and as [`kinds`](super::kinds) for each argument;
-//! - the type of its result, behind `->`; behind `=>` a function of the arguments' types, where None refuses them;
+//! - its arguments, described for error messages, and as [`kinds`](super::kinds);
+//! - its result type after `->`, or after `=>` a function of the argument types that returns `None` to reject them;
 //! - its [`marks`](super::marks), if it has any.
 //!
-//! The groups are named as the files of the kernels in `worker/columns/src/expr/functions`. To add a function, add a row
-//! and a kernel.
+//! The groups are named after the kernel files in `worker/columns/src/expr/functions`. To add a function, add a row and a kernel.
 
 use super::decimal::{Digits, digits, is_integer, product, quotient, remainder, sum};
 use super::kinds::*;
@@ -17,12 +16,12 @@ use crate::schema::{Field, Unit::Milli};
 functions! {
     Text {
         CharLength "ef_char_length" ["CHAR_LENGTH", "CHARACTER_LENGTH"] "(string)" [TEXT] -> Int32;
-        // Java's String.hashCode without its sign.
+        // The absolute value of Java's String.hashCode.
         HashCode "ef_hash_code" ["HASH_CODE"] "(string)" [TEXT] -> Int32;
         // The delimiter may be the code of a character.
         SplitIndex "ef_split_index" ["SPLIT_INDEX"] "(string, delimiter, index)" [TEXT, TEXT | WHOLE, WHOLE] -> String;
         Substring "ef_substring" ["SUBSTRING", "SUBSTR"] "(string, start [, length])" [TEXT, WHOLE, OPT | WHOLE] -> String;
-        // NULL if an argument is, unlike DataFusion's.
+        // NULL if any argument is NULL, unlike DataFusion's.
         Concat "ef_concat" ["CONCAT"] "(string, …)" [WORDS, MANY | WORDS] -> String;
         ConcatWs "ef_concat_ws" ["CONCAT_WS"] "(separator, string, …)" [WORDS, WORDS, MANY | WORDS] -> String;
         IsAlpha "ef_is_alpha" ["IS_ALPHA"] "(string)" [TEXT] -> Boolean;
@@ -35,7 +34,7 @@ functions! {
         Lpad "ef_lpad" ["LPAD"] "(string, length, pad)" [DIGITS, WHOLE, DIGITS] -> String;
         Rpad "ef_rpad" ["RPAD"] "(string, length, pad)" [DIGITS, WHOLE, DIGITS] -> String;
         Repeat "ef_repeat" ["REPEAT"] "(string, times)" [DIGITS, WHOLE] -> String;
-        // The character of the number's last byte, nothing for a negative one.
+        // The character with the number's lowest byte as its code; empty for a negative number.
         Chr "ef_chr" ["CHR"] "(integer)" [WHOLE] -> String;
         Overlay "ef_overlay" ["OVERLAY"] "(string, replacement, start [, length])" [TEXT, TEXT, WHOLE, OPT | WHOLE] -> String;
         Locate "ef_locate" ["LOCATE"] "(part, string [, from])" [TEXT, TEXT, OPT | WHOLE] -> Int32;
@@ -54,7 +53,7 @@ functions! {
         InetAton "ef_inet_aton" ["INET_ATON"] "(string)" [TEXT] -> Int64, LATER;
         InetNtoa "ef_inet_ntoa" ["INET_NTOA"] "(integer)" [WHOLE] -> String, LATER;
     }
-    // Whole numbers count as BIGINT.
+    // All integers are treated as BIGINT.
     Bits {
         BitAnd "ef_bitand" ["BITAND"] "(integer, integer)" [WHOLE, WHOLE] -> Int64, LATER;
         BitOr "ef_bitor" ["BITOR"] "(integer, integer)" [WHOLE, WHOLE] -> Int64, LATER;
@@ -85,7 +84,7 @@ functions! {
         RegexpExtract "ef_regexp_extract" ["REGEXP_EXTRACT"] "(string, pattern [, group])" [TEXT, REGEX, OPT | WHOLE] -> String;
         RegexpExtractAll "ef_regexp_extract_all" ["REGEXP_EXTRACT_ALL"]
             "(string, pattern [, group])" [TEXT, REGEX, OPT | WHOLE] -> Array(Box::new(String));
-        // A row whose pattern is wrong has no result: so it is no REGEX here.
+        // An invalid pattern gives NULL for its row, so the argument is TEXT rather than REGEX.
         RegexpReplace "ef_regexp_replace" ["REGEXP_REPLACE"] "(string, pattern, replacement)" [TEXT, TEXT, TEXT] -> String;
         RegexpCount "ef_regexp_count" ["REGEXP_COUNT"] "(string, pattern)" [TEXT, REGEX] -> Int32;
         RegexpInstr "ef_regexp_instr" ["REGEXP_INSTR"] "(string, pattern)" [TEXT, REGEX] -> Int32;
@@ -108,15 +107,15 @@ functions! {
         IsJson "ef_is_json" ["IS JSON"] "(string, kind)" [TEXT, TEXT] -> Boolean;
         JsonQuote "ef_json_quote" ["JSON_QUOTE"] "(string)" [TEXT] -> String;
         JsonUnquote "ef_json_unquote" ["JSON_UNQUOTE"] "(string)" [TEXT] -> String;
-        // The first argument is the mode, NULL or ABSENT: what becomes of a NULL. The planner adds a blank and a sign for each
-        // value: `+` for a JSON text, which stands in the result as it is, else `-`.
+        // The first argument is the mode for NULL values, NULL or ABSENT. The planner appends a space and one character
+        // per value: `+` for JSON that is embedded without quoting, otherwise `-`.
         JsonObject "ef_json_object" ["JSON_OBJECT"] "([KEY] string VALUE value, …)" [TEXT, MANY | TEXT, MANY | JSON] -> String,
             LATER | JSON_TEXT;
         JsonArray "ef_json_array" ["JSON_ARRAY"] "(value, …)" [TEXT, MANY | JSON] -> String, LATER | JSON_TEXT;
         JsonString "ef_json_string" ["JSON_STRING"] "(value)" [JSON] -> String, LATER;
-        // A JSON text in the one form that these functions write.
+        // Normalizes JSON to the form that these functions write.
         Json "ef_json" ["JSON"] "(string)" [TEXT] -> String, LATER | JSON_TEXT;
-        // Of an ARRAY of the JSON texts of items, or of objects with one key.
+        // These take an ARRAY of JSON strings: the items, or objects with one key each.
         JsonArrayAgg "ef_json_arrayagg" ["JSON_ARRAYAGG"] "(value)" [TEXTS] -> String, LATER;
         JsonObjectAgg "ef_json_objectagg" ["JSON_OBJECTAGG"] "([KEY] string VALUE value)" [TEXTS] -> String, LATER;
         ParseJson "ef_parse_json" ["PARSE_JSON"] "(string [, whether keys may be repeated])" [TEXT, OPT | BOOLEAN] -> String,
@@ -124,10 +123,10 @@ functions! {
         TryParseJson "ef_try_parse_json" ["TRY_PARSE_JSON"] "(string [, whether keys may be repeated])"
             [TEXT, OPT | BOOLEAN] -> String, LATER | VARIANT;
     }
-    // On the core's types. FLOOR, CEIL and ROUND of a decimal have the scale that the plan says.
+    // Math on the core's types. FLOOR, CEIL and ROUND of a decimal have the scale set in the plan.
     Math {
         Abs "ef_abs" ["ABS"] "(number)" [NUMBER] => first;
-        // Room for the one that DECIMAL(2, 2) lacks.
+        // Adds an integer digit if there is none: DECIMAL(2, 2) cannot hold 1.
         Sign "ef_sign" ["SIGN"] "(number)" [NUMBER] => |a| match a[0] {
             Decimal { precision, scale } if scale as u8 == precision && precision < 38 => {
                 Some(Decimal { precision: precision + 1, scale })
@@ -137,7 +136,7 @@ functions! {
         Floor "ef_floor" ["FLOOR"] "(number)" [NUMBER] => whole;
         Ceil "ef_ceil" ["CEIL", "CEILING"] "(number)" [NUMBER] => whole;
         Round "ef_round" ["ROUND"] "(number [, digits])" [NUMBER, OPT | WHOLE] => first;
-        // Towards zero, on the decimal text of a float.
+        // Truncates towards zero, based on the decimal representation of a float.
         Truncate "ef_truncate" ["TRUNCATE"] "(number [, digits])" [NUMBER, OPT | WHOLE] => first;
         Sqrt "ef_sqrt" ["SQRT"] "(number)" [NUMBER] -> Float64;
         Power "ef_power" ["POWER"] "(number, number)" [NUMBER, NUMBER] -> Float64;
@@ -145,7 +144,7 @@ functions! {
         Ln "ef_ln" ["LN"] "(number)" [NUMBER] -> Float64;
         Bin "ef_bin" ["BIN"] "(integer)" [WHOLE] -> String;
     }
-    // `a + b`, `a - b`… where Flink's result type is not DataFusion's. What decimals cannot hold is NULL.
+    // `a + b`, `a - b`… where Flink's result type differs from DataFusion's. A decimal overflow gives NULL.
     Operators {
         Plus "ef_plus" [] OPERANDS [EXACT, EXACT] => |a| match a {
             [Interval, Date | Time] => Some(a[1].clone()),
@@ -159,13 +158,14 @@ functions! {
         Divide "ef_divide" [] OPERANDS [EXACT, EXACT] => |a| exact(a, quotient);
         Modulo "ef_modulo" [] OPERANDS [EXACT, EXACT] => |a| exact(a, remainder);
     }
-    // Numbers of Java's generator. With a literal seed each row gets the next one, else the first one of its own seed.
+    // Uses Java's random generator. With a literal seed each row gets the next number, otherwise the first number for
+    // its own seed.
     Random {
         Rand "ef_rand" [] "(seed)" [WHOLE] -> Float64, VOLATILE;
         RandInteger "ef_rand_integer" ["RAND_INTEGER"] "(seed, bound)" [WHOLE, WHOLE] -> Int32, VOLATILE;
     }
     Nested {
-        // NULL if an argument is.
+        // NULL if any argument is NULL.
         Greatest "ef_greatest" ["GREATEST"] ONE_TYPE [SAME, MANY | SAME] => common;
         Least "ef_least" ["LEAST"] ONE_TYPE [SAME, MANY | SAME] => common;
         BetweenSymmetric "ef_between_symmetric" ["BETWEEN SYMMETRIC"] ONE_TYPE [SAME, SAME, SAME] -> Boolean;
@@ -179,16 +179,16 @@ functions! {
             _ => None,
         }, INNER;
         Cardinality "ef_cardinality" ["CARDINALITY"] "(array or map)" [ARRAY | MAP] -> Int32;
-        // NULL is found like any value.
+        // NULL is matched like any other value.
         ArrayContains "ef_array_contains" ["ARRAY_CONTAINS"] "(array, value of its type)" [ARRAY, ITEM] -> Boolean;
-        // The planner writes the type in its place.
+        // The planner replaces the call with the type's name.
         TypeOf "ef_typeof" ["TYPEOF"] "(value)" [ANY, OPT | BOOLEAN] -> String, LATER;
     }
     Arrays {
         ArrayAppend "ef_array_append" ["ARRAY_APPEND"] "(array, value of its type)" [ARRAY, ITEM] => first;
         ArrayPrepend "ef_array_prepend" ["ARRAY_PREPEND"] "(array, value of its type)" [ARRAY, ITEM] => first;
         ArrayRemove "ef_array_remove" ["ARRAY_REMOVE"] "(array, value of its type)" [ARRAY, ITEM] => first;
-        // From 1; 0 where it is not.
+        // The position, starting at 1; 0 if the value is not found.
         ArrayPosition "ef_array_position" ["ARRAY_POSITION"] "(array, value of its type)" [ARRAY, ITEM] -> Int32;
         ArrayConcat "ef_array_concat" ["ARRAY_CONCAT"] "(array, …), all of one type"
             [SAME_ARRAYS, MANY | SAME_ARRAYS] => first;
@@ -203,7 +203,7 @@ functions! {
         ArraySlice "ef_array_slice" ["ARRAY_SLICE"] "(array, from [, to])" [ARRAY, WHOLE, OPT | WHOLE] => first;
         ArrayMax "ef_array_max" ["ARRAY_MAX"] SINGLE_ITEMS [ARRAY] => |a| item(a).filter(|item| !item.is_nested());
         ArrayMin "ef_array_min" ["ARRAY_MIN"] SINGLE_ITEMS [ARRAY] => |a| item(a).filter(|item| !item.is_nested());
-        // Of an array of one item.
+        // Returns the only item of an array.
         Element "ef_element" ["ELEMENT"] "(array)" [ARRAY] => item;
         ArrayJoin "ef_array_join" ["ARRAY_JOIN"] "(array of strings, delimiter [, text for NULL])"
             [TEXTS, TEXT, OPT | TEXT] -> String;
@@ -213,20 +213,20 @@ functions! {
             => |a| Some(Map(Box::new(item(a)?), Box::new(item(&a[1..])?))), LATER;
         MapUnion "ef_map_union" ["MAP_UNION"] "(map, …), all of one type" [SAME_MAPS, MANY | SAME_MAPS] => first, LATER;
     }
-    // The names of the fields are not in the types: the planner puts them in their places.
+    // The argument types do not include the field names, so the planner fills those in.
     Objects {
         ObjectOf "ef_object_of" ["OBJECT_OF"] "(class, name, value, …)" [TEXT, MANY | TEXT, MANY | ANY]
             => |a| Some(row(a[1..].iter().skip(1).step_by(2))), LATER;
         ObjectUpdate "ef_object_update" ["OBJECT_UPDATE"] "(row, name, value, …)" [ROW, MANY | TEXT, MANY | ANY] => first, LATER;
     }
     Percentile {
-        // Of a MAP of values and how often each came.
+        // Takes a MAP from values to their frequencies.
         Percentile "ef_percentile" ["PERCENTILE"] "(number, share from 0 to 1 or an array of them [, frequency])" [MAP, SHARES]
             => |a| match &a[0] {
                 Map(value, times) if **times == Int32 && (value.is_numeric() || **value == Bytes) => Some(a[1].clone()),
                 _ => None,
             }, LATER;
-        // A value of PERCENTILE and its frequency in one. NULL for a frequency below 1.
+        // Packs a value of PERCENTILE and its frequency into one value. NULL for a frequency below 1.
         Weighted "ef_weighted" ["PERCENTILE"] "a number with an integer as its frequency" [NUMBER, WHOLE]
             => |a| (!a.contains(&Null)).then_some(Bytes), INNER;
     }
@@ -244,7 +244,7 @@ functions! {
         BitmapToArray "ef_bitmap_to_array" ["BITMAP_TO_ARRAY"] "(bitmap)" [BYTES] -> Array(Box::new(Int32)), LATER;
         BitmapToString "ef_bitmap_to_string" ["BITMAP_TO_STRING"] "(bitmap)" [BYTES] -> String, LATER;
     }
-    // The parts of ML_ACCURACY and the other metrics of models. The first argument is the metric's name in SQL.
+    // Building blocks of ML_ACCURACY and the other model metrics. The first argument is the metric's SQL name.
     Metrics {
         // The loss of one row, whose mean is the metric.
         MlLoss "ef_ml_loss" ["ML_ACCURACY", "ML_LOG_LOSS", "ML_MAE", "ML_RMSE"] JUDGED [TEXT, ANY, ANY]
@@ -254,42 +254,42 @@ functions! {
             => |a| are_judged(&a[1..]).then_some(Int64), INNER;
         MlMetric "ef_ml_metric" [] "(metric, counts, average)" [TEXT, BYTES, TEXT] -> Float64;
         // PSI, or the share of missing values.
-        MlDrift "ef_ml_drift" [] "(figure, counts, shares)" [TEXT, BYTES, BYTES] -> Float64;
+        MlDrift "ef_ml_drift" [] "(metric, counts, shares)" [TEXT, BYTES, BYTES] -> Float64;
     }
     Time {
         ToTimestampLtz "ef_to_timestamp_ltz" ["TO_TIMESTAMP_LTZ"] "(number, 0 or 3)" [NUMBER, OPT | WHOLE] -> TimestampLtz(Milli);
-        // NULL where it does not parse.
+        // NULL if the string cannot be parsed.
         ToTimestamp "ef_to_timestamp" ["TO_TIMESTAMP"] "(string [, pattern])" [TEXT, OPT | DATES] -> Timestamp(Milli);
         ToDate "ef_to_date" ["TO_DATE"] "(string [, pattern])" [TEXT, OPT | DATES] -> Date;
         DateFormat "ef_date_format" ["DATE_FORMAT"] "(timestamp or string, pattern)" [TEXT | TIME, DATES] -> String;
-        // The planner may add a pattern, empty for none, and the zone of a string's clock; of a time that this shows twice the
-        // second is meant, unlike in casts.
+        // The planner may add a pattern (empty for none) and the string's time zone. An ambiguous local time means its
+        // second occurrence, unlike in casts.
         UnixTimestamp "ef_unix_timestamp" ["UNIX_TIMESTAMP"] "(timestamp) or (string [, pattern])"
             [TEXT | TIME, OPT | DATES, OPT | TEXT] => |a| (a.len() == 1 || of(&a[0]) & TEXT != 0).then_some(Int64);
         FromUnixtime "ef_from_unixtime" ["FROM_UNIXTIME"] "(seconds [, pattern])" [WHOLE, OPT | DATES] -> String;
         ConvertTz "ef_convert_tz" ["CONVERT_TZ"] "(string, from zone, to zone)" [TEXT, TEXT, TEXT] -> String;
         // EXTRACT(unit FROM t), YEAR(t)…
         Extract "ef_extract" [] "(unit, date, time, timestamp or interval)" [TEXT, TIME | INTERVAL] -> Int64;
-        // FLOOR and CEIL of a time to a unit. With a zone, of what its clocks show; they are taken back by the offset that holds
-        // at that time, as in Flink.
+        // FLOOR and CEIL of a time to a unit. With a zone, rounds the local time and converts it back with the offset
+        // that applies at that time, as in Flink.
         FloorTime "ef_floor_time" ["FLOOR"] "(unit, date, time or timestamp)" [TEXT, TIME, OPT | TEXT] => |a| first(&a[1..]), INNER;
         CeilTime "ef_ceil_time" ["CEIL"] "(unit, date, time or timestamp)" [TEXT, TIME, OPT | TEXT] => |a| first(&a[1..]), INNER;
         TimestampDiff "ef_timestamp_diff" ["TIMESTAMPDIFF"] "(unit, timestamp, timestamp)" [TEXT, TIME, TIME] -> Int32;
-        // Read once a batch.
+        // The clock is read once per batch.
         CurrentTimestamp "ef_current_timestamp" ["CURRENT_TIMESTAMP", "CURRENT_ROW_TIMESTAMP", "NOW", "PROCTIME"]
             "()" [] -> TimestampLtz(Milli), VOLATILE;
-        // How far event time is, before the row; NULL before it has begun.
+        // The watermark before the row; NULL until there is one.
         CurrentWatermark "ef_current_watermark" ["CURRENT_WATERMARK"] "(the column of a watermark)" [TIME] => |a| match a[0] {
             Timestamp(_) => Some(Timestamp(Milli)),
             TimestampLtz(_) => Some(TimestampLtz(Milli)),
             _ => None,
         }, VOLATILE;
-        // What the clocks of a zone show at an instant. The planner makes it and the next of casts and functions where
-        // `table.local-time-zone` is not UTC.
+        // Converts an instant to local time in a zone. The planner generates this and the next function for casts and
+        // functions if `table.local-time-zone` is not UTC.
         ToWall "ef_to_wall" [] "(instant, zone)" [TIME, TEXT]
             => |a| if let TimestampLtz(unit) = a[0] { Some(Timestamp(unit)) } else { None };
-        // The instant at which they show it. Where the text that the timestamp was read from has an offset of its own, it is that
-        // instant already.
+        // Converts a local time in a zone to an instant. If the string that the timestamp was parsed from has its own
+        // offset, the timestamp is already that instant.
         ToInstant "ef_to_instant" [] "(timestamp, zone [, text])" [TIME, TEXT, OPT | TEXT]
             => |a| if let Timestamp(unit) = a[0] { Some(TimestampLtz(unit)) } else { None };
     }
@@ -316,12 +316,12 @@ fn first(args: &[DataType]) -> Option<DataType> {
     args.first().cloned()
 }
 
-/// The type of values that are all of one, or NULL.
+/// The common type of arguments that all have the same type or are NULL.
 fn common(args: &[DataType]) -> Option<DataType> {
     args.iter().find(|ty| **ty != Null).or(args.first()).cloned()
 }
 
-/// What the first argument, an array, holds.
+/// The item type of the first argument, an array.
 fn item(args: &[DataType]) -> Option<DataType> {
     if let Some(Array(item)) = args.first() { Some((**item).clone()) } else { None }
 }
@@ -330,7 +330,7 @@ fn row<'a>(values: impl Iterator<Item = &'a DataType>) -> DataType {
     Row(values.enumerate().map(|(i, ty)| Field::new(format!("EXPR${i}"), ty.clone(), true)).collect())
 }
 
-/// A number without the digits behind its point.
+/// The first argument's type with a scale of 0.
 fn whole(args: &[DataType]) -> Option<DataType> {
     if let Decimal { precision, .. } = args[0] { Some(Decimal { precision, scale: 0 }) } else { first(args) }
 }
@@ -339,7 +339,7 @@ fn is_position(ty: &DataType) -> bool {
     of(ty) & WHOLE != 0
 }
 
-/// A date or a time with an interval behind it.
+/// The result type of a date or time plus or minus an interval.
 fn moved(args: &[DataType]) -> Option<DataType> {
     if let [Date | Time, Interval] = args { first(args) } else { None }
 }

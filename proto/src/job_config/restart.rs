@@ -1,5 +1,5 @@
-//! When a failed job is started again: Flink's restart strategies, and the machine that counts a job's restarts by one.
-//! Knows no clock and no chance; both come in as arguments.
+//! Flink's restart strategies, and the state machine that tracks a job's restarts under one of them. The time and
+//! random numbers are passed in as arguments.
 
 use super::{ConfigError, DURATION, Texts};
 use crate::connector::parse_duration_ms;
@@ -29,8 +29,8 @@ const EXPONENTIAL: &[&str] = &[INITIAL, MAX, MULTIPLIER, RESET, JITTER, ATTEMPTS
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RestartStrategy {
-    /// The delay grows by `multiplier` with every restart, up to `max_ms`; a job that has run for `reset_ms` since its
-    /// last restart begins anew.
+    /// The delay grows by `multiplier` with every restart, up to `max_ms`. It is reset once the job has run for
+    /// `reset_ms` since its last restart.
     ExponentialDelay {
         initial_ms: u64,
         max_ms: u64,
@@ -38,11 +38,11 @@ pub enum RestartStrategy {
         reset_ms: u64,
         /// The delay varies by this share of itself in both directions, so that jobs do not restart in step.
         jitter: f64,
-        /// Restarts until the job fails for good. None: without end.
+        /// Number of restarts before the job fails permanently. `None`: unlimited.
         attempts: Option<u32>,
     },
     FixedDelay {
-        /// In the life of the job.
+        /// Number of restarts over the job's lifetime.
         attempts: u32,
         delay_ms: u64,
     },
@@ -105,7 +105,7 @@ impl RestartStrategy {
             Type::Exponential => RestartStrategy::read_exponential(options),
             Type::Fixed => Ok(RestartStrategy::FixedDelay {
                 attempts: options
-                    .read(FIXED_ATTEMPTS, "a whole number", |text| text.parse().ok())?
+                    .read(FIXED_ATTEMPTS, "an integer", |text| text.parse().ok())?
                     .unwrap_or(FIXED_ATTEMPTS_DEFAULT),
                 delay_ms: options.read(FIXED_DELAY, DURATION, parse_duration_ms)?.unwrap_or(FIXED_DELAY_MS),
             }),
@@ -141,7 +141,7 @@ impl RestartStrategy {
                 .read(JITTER, "a number from 0 to 1", |text| number(text).filter(|n| (0.0..=1.0).contains(n)))?
                 .unwrap_or(JITTER_DEFAULT),
             attempts: options
-                .read(ATTEMPTS, "a whole number greater than 0, or 'infinite'", |text| {
+                .read(ATTEMPTS, "an integer greater than 0, or 'infinite'", |text| {
                     match text.eq_ignore_ascii_case("infinite") {
                         true => Some(None),
                         false => text.parse().ok().filter(|n| *n > 0).map(Some),
@@ -152,13 +152,13 @@ impl RestartStrategy {
     }
 }
 
-/// The restarts of one job.
+/// Counts a job's restarts and computes their delays.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Restarts {
     strategy: RestartStrategy,
-    /// Since the job began, or since its delay was reset.
+    /// Restarts since the job started, or since its delay was reset.
     attempts: u32,
-    /// When the last restart was to happen.
+    /// When the last restart was scheduled to happen.
     restart_at_ms: Option<u64>,
 }
 
@@ -167,10 +167,10 @@ impl Restarts {
         Restarts { strategy, attempts: 0, restart_at_ms: None }
     }
 
-    /// The job has failed: after which delay it starts again; None: not any more. `chance` in [0, 1) spreads the delays
-    /// of jobs that fail together.
+    /// Records a failure. Returns the delay before the restart, or `None` if the job must not restart. `chance`, a
+    /// random number in `[0, 1)`, spreads the delays of jobs that fail together.
     ///
-    /// With exponential delay a failure while the job waits for its restart is part of the last one.
+    /// With exponential delay, a failure while the job waits for its restart counts as part of the previous failure.
     pub fn next(&mut self, now_ms: u64, chance: f64) -> Option<u64> {
         match self.strategy {
             RestartStrategy::None => None,
@@ -189,7 +189,7 @@ impl Restarts {
                         self.attempts = 0;
                     }
                 }
-                // Far beyond the exponent of any f64 the power is infinite, and the delay the longest.
+                // Beyond this exponent the power is infinite for any f64, which gives the maximum delay.
                 let backoff = initial_ms as f64 * multiplier.powi(self.attempts.min(1 << 20) as i32);
                 let spread = backoff + backoff * jitter * (2.0 * chance - 1.0);
                 let delay_ms = if spread < max_ms as f64 { (spread as u64).max(initial_ms) } else { max_ms };

@@ -1,4 +1,4 @@
-//! Options as text: what they mean, what is refused with which words; and restarts by Flink's rules.
+//! Tests of parsing `SET` options, their error messages, and Flink's restart rules.
 
 use super::*;
 
@@ -80,7 +80,7 @@ fn restart_strategies_go_by_all_of_flinks_names() {
 }
 
 #[test]
-fn what_cannot_be_meant_is_refused_at_its_key() {
+fn invalid_values_are_refused_at_their_key() {
     for (key, value, accepted) in [
         ("execution.checkpointing.interval", "soon", "a duration like"),
         ("execution.checkpointing.interval", "", "a duration like"),
@@ -121,7 +121,7 @@ fn the_keys_that_are_listed_are_those_that_are_read() {
 }
 
 #[test]
-fn delays_grow_to_the_longest_and_begin_anew_after_a_quiet_time() {
+fn delays_grow_to_the_maximum_and_reset_after_the_threshold() {
     let mut job = restarts(&[
         ("restart-strategy.exponential-delay.initial-backoff", "1 s"),
         ("restart-strategy.exponential-delay.max-backoff", "5 s"),
@@ -132,7 +132,7 @@ fn delays_grow_to_the_longest_and_begin_anew_after_a_quiet_time() {
     let mut now = 1_000_000;
     for expected in [1_000, 2_000, 4_000, 5_000, 5_000] {
         assert_eq!(job.next(now, 0.5), Some(expected));
-        // It runs, but not for as long as the threshold.
+        // The job runs, but for less than the reset threshold.
         now += expected + 59_999;
     }
     now += 1;
@@ -140,7 +140,7 @@ fn delays_grow_to_the_longest_and_begin_anew_after_a_quiet_time() {
 }
 
 #[test]
-fn failures_while_a_restart_is_awaited_are_one() {
+fn failures_while_a_restart_is_pending_count_once() {
     let mut job = restarts(&[
         ("restart-strategy.exponential-delay.jitter-factor", "0"),
         ("restart-strategy.exponential-delay.attempts-before-reset-backoff", "2"),
@@ -175,7 +175,7 @@ fn jitter_spreads_the_delay_in_both_directions_within_the_bounds() {
         }
         job.next(now, chance).expect("without end")
     };
-    // 1 s, then 10 s: a tenth to both sides, but never below the first delay.
+    // 1 s, then 10 s, each ±10 %, but never below the initial delay.
     assert_eq!([delay(1, 0.0), delay(1, 0.5), delay(1, 1.0)], [1_000, 1_000, 1_100]);
     assert_eq!([delay(2, 0.0), delay(2, 0.5), delay(2, 1.0)], [9_000, 10_000, 11_000]);
     assert_eq!([delay(3, 0.0), delay(3, 0.5), delay(3, 1.0)], [60_000; 3]);

@@ -1,16 +1,16 @@
-//! The life of a job's checkpoints, as a machine that whoever leads the job steps: no clock, no I/O; the leader
-//! executes the actions and reports back with events.
+//! The state machine of a job's checkpoints. It has no clock and no I/O: the job's leader steps it, executes its
+//! actions and reports back with events.
 //!
-//! The order, which nothing may change: state files → manifest → record → commit → retention.
-//! - An ack comes after its subtask's files are durable, and the manifest after all acks: a manifest never names an
-//!   object that does not exist.
-//! - The record (the manifest itself where there is one process, the log entry in a cluster) is the decision. Only
-//!   after it may sinks publish, because only then is it certain that nobody goes back behind the epoch.
-//! - Old checkpoints go last: until the newer one is recorded, the older ones are what a crash restores.
+//! The order must never change: state files → manifest → record → commit → retention.
+//! - A subtask acks after its files are durable, and the manifest is written after all acks, so a manifest never
+//!   references a missing object.
+//! - The record (the manifest itself in a single process, the log entry in a cluster) is the decision. Sinks may
+//!   publish only after it, because only then will the job never be restored to an earlier epoch.
+//! - Old checkpoints are deleted last: until the newer one is recorded, a crash restores an older one.
 //!
-//! Every subtask acks every epoch; for one that has ended, its agent answers with its last state. A put of a manifest
-//! whose outcome is unknown counts as failed: should the manifest be there after all, it is consistent, and the next
-//! completed epoch is newer.
+//! Every subtask acks every epoch; for a subtask that has ended, its agent acks with its last state. A manifest put
+//! with an unknown outcome counts as failed: if the manifest exists after all, it is consistent, and the next completed
+//! epoch is newer.
 
 use crate::checkpoint::SubtaskState;
 use crate::ids::{Epoch, SubtaskId};
@@ -21,13 +21,13 @@ mod tests;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// From trigger to trigger. None: only on request, and at the end of a bounded job.
+    /// Time between triggers. `None`: checkpoints are taken only on request, and at the end of a bounded job.
     pub interval_ms: Option<u64>,
-    /// From the trigger to the last ack.
+    /// Maximum time from the trigger to the last ack.
     pub timeout_ms: u64,
-    /// From the end of one checkpoint to the trigger of the next periodic one.
+    /// Minimum time from the end of one checkpoint to the trigger of the next periodic one.
     pub min_pause_ms: u64,
-    /// The job fails at one more failed checkpoint in a row than this.
+    /// The job fails if more than this many checkpoints fail in a row.
     pub tolerable_failures: u32,
     /// How many completed checkpoints are kept; at least 1.
     pub retained: usize,
@@ -41,9 +41,9 @@ impl Default for Config {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// Time has passed. Needed at least as often as a trigger or a timeout may be late.
+    /// Time has passed. The tick interval determines how late a trigger or a timeout can be.
     Tick,
-    /// Somebody wants a checkpoint now. While one is in flight, another follows it.
+    /// A checkpoint is requested now. If one is in flight, another follows it.
     Request,
     Acked {
         epoch: Epoch,
@@ -71,8 +71,8 @@ pub enum Event {
     SubtaskEnded {
         subtask: SubtaskId,
     },
-    /// These subtasks have been lost and will start again from the newest completed checkpoint. What is being collected
-    /// is given up, which is not its fault and does not count as a failure; nothing is triggered before `Running`.
+    /// These subtasks were lost and will restart from the newest completed checkpoint. A checkpoint that is collecting
+    /// acks is aborted without counting as a failure. Nothing is triggered before `Running`.
     Restarting {
         subtasks: Vec<SubtaskId>,
         reason: String,
@@ -85,13 +85,13 @@ pub enum Event {
 pub enum Action {
     /// To all agents: start the checkpoint.
     Trigger { epoch: Epoch, cause: Cause },
-    /// Write and record the manifest, then say ManifestPut or ManifestFailed.
+    /// Write and record the manifest, then report `ManifestPut` or `ManifestFailed`.
     PutManifest(Parts),
     /// To all agents: sinks commit, stores may reuse the files.
     Complete(Epoch),
-    /// To all agents: what was uploaded for it may not be reused.
+    /// To all agents: the checkpoint is aborted, and files uploaded for it must not be reused.
     Abort { epoch: Epoch, reason: String },
-    /// Checkpoints fail too often.
+    /// Fail the job, because too many checkpoints failed in a row.
     FailJob { reason: String },
     /// These completed checkpoints are no longer needed.
     Retire(Vec<Epoch>),
@@ -99,11 +99,11 @@ pub enum Action {
     Published(Epoch),
     /// All subtasks have ended, the terminal checkpoint is complete and published: the job has finished.
     Final(Epoch),
-    /// Stale or unknown; named, so that a test and a log can see it.
+    /// The event is stale or unknown. It is returned so that tests and logs can see it.
     Ignore(Event),
 }
 
-/// Why a checkpoint was triggered. When several reasons fall together, the last of these.
+/// Why a checkpoint was triggered. If several causes coincide, the last variant wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     Periodic,
@@ -112,13 +112,13 @@ pub enum Cause {
     Terminal,
 }
 
-/// What the manifest is made of; the leader adds the job's and the operators' names.
+/// The contents of a manifest, to which the leader adds the names of the job and its operators.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Parts {
     pub epoch: Epoch,
     pub terminal: bool,
     pub triggered_at_ms: u64,
-    /// Of every subtask, in order.
+    /// The state of every subtask, sorted by subtask.
     pub states: Vec<(SubtaskId, SubtaskState)>,
 }
 
@@ -127,23 +127,23 @@ pub struct Checkpoints {
     config: Config,
     subtasks: BTreeSet<SubtaskId>,
     ended: BTreeSet<SubtaskId>,
-    /// Up to where each sink has published.
+    /// The epoch up to which each sink has published.
     committed: BTreeMap<SubtaskId, Epoch>,
     phase: Phase,
     /// The highest epoch ever triggered.
     last: Epoch,
     /// Completed and not yet retired, ascending.
     completed: VecDeque<Epoch>,
-    /// Completed by this machine, so that its commits are expected.
+    /// The newest checkpoint that this machine completed, for which commits are expected.
     newest_completed: Option<Epoch>,
     published: Option<Epoch>,
     requested: bool,
-    /// Some subtasks do not run: nothing is triggered.
+    /// Some subtasks are not running, so nothing is triggered.
     paused: bool,
     failures_in_a_row: u32,
-    /// When the periodic checkpoints count from: the last trigger, or the first time that all ran.
+    /// Start of the current interval: the last trigger, or when all subtasks first ran.
     interval_from_ms: Option<u64>,
-    /// When the last checkpoint ended, well or badly.
+    /// When the last checkpoint completed or failed.
     ended_at_ms: Option<u64>,
 }
 
@@ -156,13 +156,13 @@ enum Phase {
         triggered_at_ms: u64,
         acks: BTreeMap<SubtaskId, SubtaskState>,
     },
-    /// All acks are in. Only the storage ends this phase: it has no timeout, because a manifest that is still being
-    /// written may become the truth.
+    /// All acks have arrived. Only the store's response ends this phase. It has no timeout, because a manifest that is
+    /// still being written may yet become valid.
     Publishing {
         epoch: Epoch,
         cause: Cause,
     },
-    /// The terminal checkpoint is complete; its sinks still commit.
+    /// The terminal checkpoint is complete, and its sinks are still committing.
     Terminal(Epoch),
     Finished,
     Failed,
@@ -205,24 +205,24 @@ impl Checkpoints {
         self
     }
 
-    /// Nothing is triggered before the first `Running`.
+    /// Starts paused: nothing is triggered before the first `Running`.
     pub fn paused(mut self) -> Checkpoints {
         self.paused = true;
         self
     }
 
-    /// Nothing more is triggered before the next `Running`; what is in flight goes on.
+    /// Triggers nothing more before the next `Running`. A checkpoint in flight continues.
     pub fn pause(&mut self) {
         self.paused = true;
     }
 
-    /// The same job at another parallelism, at rest: nothing is triggered before the next `Running`. What subtasks that
-    /// are still there have ended is kept. What they have published is not: one may stand in for another.
+    /// Changes the parallelism between checkpoints. Nothing is triggered before the next `Running`. Remaining subtasks
+    /// that had ended stay ended. Commit progress is reset, because a sink subtask may take over another's output.
     pub fn rescale(&mut self, subtasks: BTreeSet<SubtaskId>, sinks: BTreeSet<SubtaskId>) {
         assert!(self.in_flight().is_none(), "a job is rescaled between two checkpoints");
         assert!(sinks.is_subset(&subtasks), "every sink is a subtask");
         self.ended.retain(|subtask| subtasks.contains(subtask));
-        // A sink publishes what its checkpoint holds when it starts, and says so as ever.
+        // On start, a sink publishes what its checkpoint holds and reports that as usual.
         self.committed = sinks.into_iter().map(|sink| (sink, Epoch(0))).collect();
         self.subtasks = subtasks;
         self.paused = true;
@@ -233,12 +233,12 @@ impl Checkpoints {
         self.last
     }
 
-    /// Whether a manifest is on its way: it may become the truth, so nobody may restore an older one.
+    /// Whether a manifest is being written. It may yet become valid, so no older checkpoint may be restored.
     pub fn is_publishing(&self) -> bool {
         matches!(self.phase, Phase::Publishing { .. })
     }
 
-    /// Whether the terminal checkpoint is on its way or complete: the job as it is now is what ends.
+    /// Whether the terminal checkpoint is in flight or complete, so that the job ends in its current form.
     pub fn is_ending(&self) -> bool {
         match self.phase {
             Phase::Collecting { cause, .. } | Phase::Publishing { cause, .. } => cause == Cause::Terminal,
@@ -265,7 +265,7 @@ impl Checkpoints {
         self.newest_completed
     }
 
-    /// The subtasks whose ack the checkpoint in flight waits for, for a person who asks why it takes so long.
+    /// The subtasks that have not acked the checkpoint in flight, for diagnosing a slow checkpoint.
     pub fn missing(&self) -> Vec<SubtaskId> {
         match &self.phase {
             Phase::Collecting { acks, .. } => missing(&self.subtasks, acks).copied().collect(),
@@ -273,7 +273,7 @@ impl Checkpoints {
         }
     }
 
-    /// Takes one event. The actions are to be executed in order.
+    /// Handles one event. The returned actions must be executed in order.
     pub fn step(&mut self, event: Event, now: u64) -> Vec<Action> {
         self.paused &= !matches!(event, Event::Running);
         if !self.paused {
@@ -294,7 +294,7 @@ impl Checkpoints {
             }
             (_, Event::Tick) => {}
 
-            // The terminal checkpoint is all that a request could ask for.
+            // The terminal checkpoint already satisfies any request.
             (Phase::Terminal(_) | Phase::Publishing { cause: Cause::Terminal, .. }, stale @ Event::Request) => {
                 actions.push(Action::Ignore(stale));
             }
@@ -366,7 +366,7 @@ impl Checkpoints {
 
     /// Whether a checkpoint is to start now, and why.
     fn due(&self, now: u64) -> Option<Cause> {
-        // Without subtasks nothing ends, and there is nothing to keep.
+        // A job without subtasks never ends and has no state to checkpoint.
         if !matches!(self.phase, Phase::Idle) || self.paused || self.subtasks.is_empty() {
             return None;
         }
@@ -405,7 +405,7 @@ impl Checkpoints {
         self.publish(actions);
     }
 
-    /// Says once of every completed epoch (or of a later one) that all sinks have published it.
+    /// Reports once that all sinks have published a completed epoch. Earlier epochs may be covered by a later report.
     fn publish(&mut self, actions: &mut Vec<Action>) {
         let Some(newest) = self.newest_completed else { return };
         let upto = self.committed.values().copied().min().unwrap_or(newest);

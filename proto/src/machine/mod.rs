@@ -1,3 +1,3 @@
-//! Pure machines: stepped by whoever has the clock and the I/O.
+//! Pure state machines. The caller owns the clock and the I/O, and steps them.
 
 pub mod checkpoint;

@@ -1,4 +1,4 @@
-//! Aggregate functions, one row each, and their calls.
+//! The table of aggregate functions, and the representation of their calls.
 
 use super::validate::column;
 use crate::function::marks::{BITMAP, BLENDED, INNER, LATER, ONCE};
@@ -14,7 +14,7 @@ pub struct Aggregate {
     pub own: Option<String>,
     /// Column of the input; None for COUNT(*).
     pub arg: Option<usize>,
-    /// Type of the argument (Null for COUNT(*)): Global needs it and no longer sees the column.
+    /// Type of the argument (`Null` for `COUNT(*)`). The global phase needs it, but no longer sees the column.
     pub arg_ty: DataType,
     /// A Boolean column: only rows where it is TRUE are counted.
     pub filter: Option<usize>,
@@ -24,18 +24,18 @@ pub struct Aggregate {
 }
 
 impl Aggregate {
-    /// Columns of a partial result, as Local sends it and Global merges it. Empty for what does not merge
-    /// ([`Aggregate::mergeable`]).
+    /// Column types of a partial result, which the local phase emits and the global phase merges. Empty if the function
+    /// cannot merge ([`Aggregate::mergeable`]).
     pub fn state_types(&self) -> Vec<DataType> {
         (self.function.row().state)(self)
     }
 
-    /// Partial results of disjoint sets of rows merge into the result of their union, whatever the order.
+    /// Whether partial results of disjoint sets of rows can be merged, in any order, into the result of their union.
     pub fn mergeable(&self) -> bool {
         !self.distinct && !self.state_types().is_empty()
     }
 
-    /// Whether the function can have this argument and this result.
+    /// Checks that the function accepts this argument and produces this result type.
     pub(super) fn check(&self, input: &Schema) -> Result<(), String> {
         let function = self.function;
         match self.arg {
@@ -60,7 +60,7 @@ impl Aggregate {
         let (arg, ty) = (&self.arg_ty, &self.ty);
         let fits = match (function, function.result(arg)) {
             (AggregateFunction::Own, _) => self.own.is_some() && matches!(arg, DataType::Row(_) | DataType::Null),
-            // They read wider numbers than they give.
+            // SUM and AVG may read a wider numeric type than they return.
             (AggregateFunction::Sum | AggregateFunction::Avg, Ok(_)) => ty.is_numeric(),
             (_, result) => result.as_ref() == Ok(ty),
         };
@@ -70,7 +70,7 @@ impl Aggregate {
         Ok(())
     }
 
-    /// The name by which people know the function.
+    /// The function's name as shown to users.
     pub fn sql(&self) -> &str {
         self.own.as_deref().map_or(self.function.sql(), crate::function::module::shown)
     }
@@ -105,11 +105,11 @@ macro_rules! aggregates {
     };
 }
 
-// Id and number in stored plans; names in SQL; what it takes, for messages; the type of its result by that of its argument, where
-// None refuses it; the columns of a partial result, none if partial results do not merge; its `marks`.
+// Each row has: id and number in stored plans; SQL names; arguments, for error messages; result type by argument type
+// (`None` rejects it); columns of a partial result (empty if they cannot be merged); `marks`.
 aggregates! {
     Count = 1 ["COUNT"] "(value)" |_| Some(DataType::Int64), |_| vec![DataType::Int64];
-    // The partial results of this and of others are NULL where there was no value yet.
+    // The partial results of SUM and similar functions are NULL until there is a value.
     Sum = 2 ["SUM"] "(number)" |arg| exact(arg, 0), |of| vec![of.ty.clone()], BLENDED;
     Avg = 3 ["AVG"] "(number)" |arg| exact(arg, 6), |of| {
         let sum = match &of.arg_ty {
@@ -121,7 +121,7 @@ aggregates! {
     }, BLENDED;
     Min = 4 ["MIN"] SINGLE single, |of| vec![of.arg_ty.clone()], ONCE;
     Max = 5 ["MAX"] SINGLE single, |of| vec![of.arg_ty.clone()], ONCE;
-    // Flink gives these the argument's type too; a whole-numbered deviation helps nobody, so: DOUBLE.
+    // Flink returns the argument's type here too, but an integer deviation is useless, so these return DOUBLE.
     StddevPop = 6 ["STDDEV_POP"] "(number)" double, spread, BLENDED;
     StddevSamp = 7 ["STDDEV_SAMP", "STDDEV"] "(number)" double, spread, BLENDED;
     VarPop = 8 ["VAR_POP"] "(number)" double, spread, BLENDED;
@@ -129,21 +129,21 @@ aggregates! {
     // By arrival order, NULLs skipped.
     FirstValue = 10 ["FIRST_VALUE"] "(value)" |arg| Some(arg.clone()), |_| vec![];
     LastValue = 11 ["LAST_VALUE"] "(value)" |arg| Some(arg.clone()), |_| vec![];
-    // All values by arrival order, NULL among them.
+    // All values in arrival order, including NULLs.
     ArrayAgg = 12 ["ARRAY_AGG"] "(value)" |arg| Some(DataType::Array(Box::new(arg.clone()))), |_| vec![];
-    // Each value that is not NULL, and how often it came.
+    // Each non-NULL value with its count.
     Collect = 13 ["COLLECT"] "(value)" |arg| Some(DataType::Map(Box::new(arg.clone()), Box::new(DataType::Int32))), |_| vec![];
-    // A function of a module of the plan. Its arguments are the fields of a ROW, NULL among them.
-    Own = 14 ["OWN"] "what its module says" |_| None, |_| vec![], BLENDED | INNER;
-    // The numbers that came, as a bitmap.
+    // A user-defined function from one of the plan's modules. Its arguments, including NULLs, are the fields of a ROW.
+    Own = 14 ["OWN"] "what its module declares" |_| None, |_| vec![], BLENDED | INNER;
+    // The input numbers as a bitmap.
     BitmapBuild = 15 ["BITMAP_BUILD_AGG"] "(INT)"
         |arg| matches!(arg, DataType::Int8 | DataType::Int16 | DataType::Int32).then_some(DataType::Bytes),
         |_| vec![DataType::Bytes], LATER | BITMAP | ONCE;
-    // Bitmaps as one: numbers of any of them, of all, and of an odd number of them.
+    // Union, intersection and symmetric difference of bitmaps.
     BitmapOr = 16 ["BITMAP_OR_AGG"] "(bitmap)" bitmap, |_| vec![DataType::Bytes], LATER | BITMAP | ONCE;
     BitmapAnd = 17 ["BITMAP_AND_AGG"] "(bitmap)" bitmap, |_| vec![DataType::Bytes], LATER | BITMAP | ONCE;
     BitmapXor = 18 ["BITMAP_XOR_AGG"] "(bitmap)" bitmap, |_| vec![DataType::Bytes], LATER | BITMAP;
-    // How often each number came. ML_F1, ML_ROC_AUC and ML_DRIFT are computed from it.
+    // The count of each number. ML_F1, ML_ROC_AUC and ML_DRIFT are computed from it.
     MlCounts = 19 ["ML_COUNTS"] "(BIGINT)"
         |arg| (*arg == DataType::Int64).then_some(DataType::Bytes), |_| vec![DataType::Bytes], LATER;
 }
@@ -154,7 +154,7 @@ fn single(arg: &DataType) -> Option<DataType> {
     (!arg.is_nested() && *arg != DataType::Interval).then(|| arg.clone())
 }
 
-/// The type of the number; of a decimal all digits, and at least so many of them behind the point.
+/// The argument's numeric type. A decimal gets the maximum precision and a scale of at least `least`.
 fn exact(arg: &DataType, least: i8) -> Option<DataType> {
     match arg {
         DataType::Decimal { scale, .. } => Some(DataType::Decimal { precision: 38, scale: (*scale).max(least) }),
@@ -176,7 +176,7 @@ fn bitmap(arg: &DataType) -> Option<DataType> {
 }
 
 impl AggregateFunction {
-    /// The names by which queries call it. The first one stands in messages.
+    /// The names by which queries call the function. Messages use the first one.
     pub fn sql_names(self) -> &'static [&'static str] {
         if self.is(INNER) { &[] } else { self.row().sql }
     }
@@ -189,12 +189,12 @@ impl AggregateFunction {
         self.row().sql[0]
     }
 
-    /// Whether its row has all of these [`marks`](crate::function::marks).
+    /// Whether the function has all of these [`marks`](crate::function::marks).
     pub const fn is(self, marks: u32) -> bool {
         self.row().marks & marks == marks
     }
 
-    /// The result type for an argument of this type; Err says what would be accepted.
+    /// Returns the result type for an argument of this type. The error describes the accepted arguments.
     pub fn result(self, arg: &DataType) -> Result<DataType, &'static str> {
         (self.row().gives)(arg).ok_or(self.row().takes)
     }

@@ -5,22 +5,22 @@ use super::validate::{carries_op, condition, expression};
 use super::*;
 use crate::expr::ExprKind;
 
-/// Filter, then project. Stateless.
+/// A stateless operator that filters rows and then projects them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Calc {
     /// A row passes when this is TRUE (neither FALSE nor NULL).
     pub filter: Option<Expr>,
-    /// Over the input (`_op` included, when it is a changelog: the planner passes it through last).
+    /// Expressions over the input. For a changelog, the planner passes `_op` through as the last column.
     pub project: Vec<Expr>,
 }
 
 impl Calc {
-    /// Over plain rows: the last column says what each row does to those before it.
+    /// For insert-only input: whether the last column computes a row kind, which turns the rows into a changelog.
     pub(super) fn reads_kinds(&self, output: &Schema) -> bool {
         carries_op(output) && !matches!(self.project.last(), Some(Expr { kind: ExprKind::Literal(_), .. }))
     }
 
-    /// Over a changelog: a column is made of `_op`, and the rows behind it are plain.
+    /// For changelog input: whether `_op` is turned into an ordinary column, so that the output is insert-only.
     pub(super) fn tells_kinds(&self, input: &Schema) -> bool {
         let Some(op) = input.len().checked_sub(1) else { return false };
         self.project.iter().any(|expr| expr.columns().contains(&op)) && !passes(&self.project, op)
@@ -34,7 +34,8 @@ pub(super) fn passes(project: &[Expr], column: usize) -> bool {
 
 impl Describe for Calc {
     fn facts(&self) -> Facts {
-        // It may also make a changelog of plain rows, to meet one in a union, and plain rows of one that takes nothing back.
+        // A Calc may also convert insert-only rows to a changelog, for a union with one, or convert a changelog without
+        // retractions to insert-only rows.
         Facts { changes: Changes::AsInputs, ..Facts::new(vec![Input { rows: Rows::Any, changelog: None }]) }
     }
 

@@ -1,5 +1,5 @@
-//! What each kind of operator says of itself. Validation, `efctl explain`, ids and the planner ask these questions, and none of
-//! them lists the kinds.
+//! The properties of each kind of operator. Validation, `efctl explain`, operator ids and the planner all use this
+//! interface, so none of them matches on the kinds.
 
 use super::Time;
 use super::validate::column;
@@ -10,66 +10,67 @@ use crate::schema::{DataType, Schema};
 pub trait Describe {
     fn facts(&self) -> Facts;
 
-    /// The columns that it makes, or why it can make none of these inputs.
+    /// Returns the output columns for these inputs, or why the inputs are invalid.
     fn output(&self, inputs: &[Schema]) -> Result<Vec<Column>, String>;
 
-    /// The text that its id is made from: what it does, whatever feeds it. It never changes.
+    /// The string that the operator's id is hashed from. It describes what the operator does, regardless of its inputs,
+    /// and must never change.
     fn identity(&self) -> String;
 
-    /// For tables of operators: `WindowAggregate(TUMBLE(10 s) by auction)`.
+    /// A short name for operator listings: `WindowAggregate(TUMBLE(10 s) by auction)`.
     fn label(&self, output: &Schema) -> String;
 
-    /// For `efctl explain`: what it does in terms of its inputs' columns. `given`: its connector as it was written, where only
-    /// workers know all of it.
+    /// The operator's line in `efctl explain`, using its inputs' column names. `given` is the connector as written in
+    /// the SQL, if only workers can resolve it.
     fn text(&self, inputs: &[Schema], output: &Schema, given: Option<String>) -> String;
 
-    /// All expressions, to be changed.
+    /// Mutable references to all expressions.
     fn expressions(&mut self) -> Vec<&mut Expr> {
         vec![]
     }
 
-    /// What the values of new columns are made from, for an operator that adds columns to each row: in terms of the columns'
-    /// names, as their positions change with the text of the job.
+    /// For an operator that appends columns to each row: describes how they are computed. Uses column names, because
+    /// positions change between revisions.
     fn added(&self, _input: &Schema) -> String {
         self.identity()
     }
 
-    /// The model of the registry whose versions the operator follows.
+    /// The registry model whose versions the operator follows.
     fn reference(&self) -> Option<&Reference> {
         None
     }
 }
 
 pub struct Facts {
-    /// What it needs of each of its inputs.
+    /// The operator's requirements for each input.
     pub inputs: Vec<Input>,
     pub changes: Changes,
-    /// The clock that rows wait for, or that puts them into windows.
+    /// The time attribute by which the operator delays rows or assigns them to windows.
     pub time: Option<Time>,
-    /// What SQL calls it.
+    /// The name of the SQL construct, for messages.
     pub sql: &'static str,
 }
 
 impl Facts {
-    /// Of an operator that has plain rows and no clock.
+    /// The properties of an operator with insert-only output and no time attribute.
     pub fn new(inputs: Vec<Input>) -> Facts {
         Facts { inputs, changes: Changes::None, time: None, sql: "a query" }
     }
 }
 
-/// What an operator needs of an input.
+/// An operator's requirements for one input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Input {
     pub rows: Rows,
-    /// Whether the rows must be a changelog. None: they may be.
+    /// Whether the rows must be a changelog or must not be one. `None`: both are accepted.
     pub changelog: Option<bool>,
 }
 
-/// Which subtask gets which rows.
+/// How an input's rows must be distributed among the subtasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rows {
     Any,
-    /// Rows with equal values in these columns meet in one subtask, which keeps state for them. No columns: all rows.
+    /// Rows with equal values in these columns go to the same subtask, which keeps state for them. Without columns, all rows do.
     ByKey(Vec<usize>),
     /// Each subtask keeps all rows.
     All,
@@ -85,20 +86,20 @@ impl Input {
     }
 }
 
-/// What the rows of an operator do to rows before them.
+/// Whether an operator's output can retract earlier rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Changes {
-    /// Nothing: they are no changelog.
+    /// The output is insert-only and has no `_op` column.
     None,
-    /// Nothing, though they are a changelog.
+    /// The output is a changelog that contains only inserts.
     Inserts,
-    /// They take rows back if the inputs do.
+    /// The output has retractions if the inputs do.
     AsInputs,
-    /// They take rows back.
+    /// The output has retractions.
     Updates,
 }
 
-/// A column that an operator makes.
+/// The type and origin of an operator's output column.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Column {
     pub ty: DataType,
@@ -107,16 +108,17 @@ pub struct Column {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Origin {
-    /// A column of an input, as it is: the input, and its column.
+    /// An unchanged input column: the input's index and the column's index.
     Input(usize, usize),
-    /// The same, but NULL where the input has no row that goes with those of the other.
+    /// Like `Input`, but NULL if an outer join finds no matching row in that input.
     Outer(usize, usize),
-    /// Computed from these columns of the first input. The text is for people: `UNNEST({})`, with their expression in the braces.
+    /// Computed from these columns of the first input. The string is for display, such as `UNNEST({})`, with `{}`
+    /// standing for their expression.
     Made(Vec<usize>, String),
 }
 
 impl Column {
-    /// A column that no value of the input can be read off.
+    /// A column that reveals no input value.
     pub fn new(ty: DataType) -> Column {
         Column::made(ty, vec![], "")
     }
@@ -125,13 +127,13 @@ impl Column {
         Column { ty, origin: Origin::Made(from, text.into()) }
     }
 
-    /// Columns of the first input. `what`: they are, for the error if one does not exist.
+    /// Selects columns of the first input. `what` names them in the error if one does not exist.
     pub fn picked(input: &Schema, columns: &[usize], what: &str) -> Result<Vec<Column>, String> {
         let pick = |at: &usize| Ok(Column { ty: column(input, *at, what)?.clone(), origin: Origin::Input(0, *at) });
         columns.iter().map(pick).collect()
     }
 
-    /// The first columns of an input.
+    /// Passes through the first `count` columns of an input.
     pub fn passed(input: usize, schema: &Schema, count: usize) -> impl Iterator<Item = Column> {
         let fields = schema.fields.iter().take(count).enumerate();
         fields.map(move |(at, field)| Column { ty: field.ty.clone(), origin: Origin::Input(input, at) })

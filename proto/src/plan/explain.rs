@@ -1,12 +1,12 @@
-//! Plans for people: an indented tree from the sinks down to the sources, as Flink's EXPLAIN prints it, and a dot
-//! graph. Both only read the plan; the text is stable, so that tests can hold it.
+//! Renders plans as an indented tree from the sinks down to the sources, like Flink's EXPLAIN, or as a dot graph. The
+//! output is stable, so that golden tests can compare it.
 //!
-//! An operator that feeds several others is printed once, with a number, and referred to by it afterwards.
+//! An operator that feeds several others is printed once, with a number, and referred to by that number afterwards.
 
 use super::*;
 use std::fmt::Write;
 
-/// The plan as a tree: each line an operator, below it what feeds it, with the exchange between.
+/// Renders the plan as a tree: one operator per line, with its inputs and their exchanges below it.
 pub fn text(plan: &Plan) -> String {
     let mut out = format!("Job {}, max parallelism {}\n", plan.name, plan.max_parallelism);
     for (key, value) in &plan.config {
@@ -31,7 +31,7 @@ pub fn text(plan: &Plan) -> String {
 
 struct Tree<'a> {
     plan: &'a Plan,
-    /// Operators with several readers: their number, and whether they have been printed.
+    /// Operators with several consumers: their number, and whether they have been printed.
     shared: BTreeMap<OperatorId, (usize, bool)>,
     out: String,
 }
@@ -81,7 +81,7 @@ pub fn dot(plan: &Plan) -> String {
     out
 }
 
-/// Where the operator may run, behind `before`; nothing where it may run anywhere.
+/// The operator's placement constraint, prefixed with `before`. Empty if it may run anywhere.
 fn place(op: &Operator, before: &str) -> String {
     if op.constraint.is_any() { String::new() } else { format!("{before}{}", op.constraint) }
 }
@@ -90,7 +90,7 @@ fn quoted(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
 }
 
-/// An edge in words: `hash(device), late rows`.
+/// Describes an edge: `hash(device), late rows`.
 pub fn edge_text(plan: &Plan, edge: &Edge) -> String {
     let schema =
         plan.operator(edge.from).and_then(|from| plan.output_schema(from, edge.output).ok()).unwrap_or_default();
@@ -112,7 +112,7 @@ pub fn edge_text(plan: &Plan, edge: &Edge) -> String {
     text
 }
 
-/// One operator in words: its kind, and what it does in terms of its input's column names.
+/// Describes an operator: its kind, and what it does in terms of its inputs' column names.
 pub fn describe(plan: &Plan, op: &Operator) -> String {
     let input = |index: usize| {
         let edge = plan.inputs_of(op.id).find(|edge| edge.input == index);
@@ -125,7 +125,7 @@ pub fn describe(plan: &Plan, op: &Operator) -> String {
     about.text(&inputs, &op.schema, given)
 }
 
-/// Calls of aggregate functions. `output`: the columns that they make begin with `first`.
+/// Formats aggregate calls. Their result columns start at index `first` of `output`.
 pub(super) fn calls(calls: &[Aggregate], input: &Schema, output: &Schema, first: usize) -> String {
     let one = |(i, call): (usize, &Aggregate)| {
         let arg = call.arg.map_or("*".to_string(), |arg| name(input, arg));
@@ -136,7 +136,7 @@ pub(super) fn calls(calls: &[Aggregate], input: &Schema, output: &Schema, first:
     calls.iter().enumerate().map(one).collect::<Vec<_>>().join(", ")
 }
 
-/// With the name of the column, where that says something new.
+/// Appends `AS name` if the column's name differs from `text`.
 fn renamed(text: String, column: Option<&Field>) -> String {
     match column {
         Some(field) if field.name != text => format!("{text} AS {}", field.name),
@@ -144,23 +144,23 @@ fn renamed(text: String, column: Option<&Field>) -> String {
     }
 }
 
-/// For how long state is kept.
+/// Formats the state TTL, if there is one.
 pub(super) fn lasting(ttl_ms: Option<u64>) -> String {
     ttl_ms.map(|ttl| format!(", state ttl {}", duration(ttl as i64))).unwrap_or_default()
 }
 
-/// What else the pair of a join must fulfil.
+/// Formats a join's additional filter, if there is one.
 pub(super) fn filtered(filter: &Option<Expr>, both: &Schema) -> String {
     filter.as_ref().map(|filter| format!(", where=[{}]", in_names(filter, both))).unwrap_or_default()
 }
 
-/// Equal columns of two inputs.
+/// Formats the equality conditions between two inputs.
 pub(super) fn pairs(keys: &[(usize, usize)], inputs: &[Schema]) -> String {
     let pair = |(l, r): &(usize, usize)| format!("{} = {}", name(&inputs[0], *l), name(&inputs[1], *r));
     keys.iter().map(pair).collect::<Vec<_>>().join(", ")
 }
 
-/// The largest unit that divides it.
+/// Formats a duration in the largest unit that divides it.
 pub(super) fn duration(ms: i64) -> String {
     let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s")];
     match units.iter().find(|(size, _)| ms != 0 && ms % size == 0) {
@@ -181,7 +181,7 @@ pub(super) fn field_names(schema: &Schema) -> String {
     schema.fields.iter().map(|field| field.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-/// Each expression with the name it gets, where that says something new.
+/// Formats each expression, with its output name if that differs.
 pub(super) fn projection(exprs: &[Expr], input: &Schema, output: &Schema) -> String {
     let one = |(i, expr): (usize, &Expr)| renamed(in_names(expr, input), output.fields.get(i));
     exprs.iter().enumerate().map(one).collect::<Vec<_>>().join(", ")

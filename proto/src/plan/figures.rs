@@ -1,14 +1,14 @@
-//! Figures from readings: aggregates that depend on the order of a key's rows in event time.
+//! Time-series aggregates, which depend on the event-time order of a key's rows.
 //!
-//! The operator [`Figures`] puts the readings of each key in order, and turns them into parts that add up. An ordinary window
-//! aggregate or GROUP BY behind it sums the parts.
+//! The operator [`Figures`] sorts the readings of each key and turns them into additive parts. An ordinary window
+//! aggregate or GROUP BY downstream sums the parts.
 
 use super::explain::{column_names, lasting, name};
 use super::validate::column;
 use super::window::{check_zone, zone_identity};
 use super::*;
 
-/// A silent key gets rows for at most this many windows or points of time, unless the query names another limit.
+/// A key without new readings gets rows for at most this many windows or points in time, unless the query sets another limit.
 pub const SILENT_STEPS_MAX: i64 = 100_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,14 +21,14 @@ pub enum Measure {
     Changes,
 }
 
-/// A column of DOUBLE that [`Figures`] makes for a figure. It is NULL where the readings add nothing.
+/// An additive DOUBLE column that [`Figures`] emits for a time-series aggregate. NULL if the readings add nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
     /// The sum of a counter's steps, of values times milliseconds, or the number of changes.
     Amount,
-    /// The milliseconds in which the amount came about.
+    /// The milliseconds over which the amount accumulated.
     Time,
-    /// The newest value: the mean of readings between which no time has passed.
+    /// The newest value, which serves as the mean if no time has passed between the readings.
     Value,
 }
 
@@ -55,7 +55,7 @@ impl Measure {
         matches!(self, Measure::Increase | Measure::Rate)
     }
 
-    /// Whether a value counts for the time until the next one.
+    /// Whether a value is held until the next reading.
     pub const fn holds(self) -> bool {
         matches!(self, Measure::Mean | Measure::Integral | Measure::InState)
     }
@@ -69,33 +69,34 @@ impl Measure {
     }
 }
 
-/// One call of such an aggregate.
+/// One call of a time-series aggregate.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Figure {
     pub measure: Measure,
-    /// A column of DOUBLE; for [`Measure::Changes`] one of any type.
+    /// A DOUBLE column; for [`Measure::Changes`], a column of any type.
     pub value: usize,
-    /// The counter goes on from 0 when it reaches this.
+    /// The counter wraps around to 0 when it reaches this value.
     pub rollover: Option<f64>,
-    /// A greater step of the counter counts as nothing.
+    /// A larger step of the counter is ignored.
     pub max_step: Option<f64>,
-    /// A value holds no longer than this.
+    /// Maximum time for which a value is held.
     pub max_age_ms: Option<i64>,
 }
 
-/// Output: the input's columns, a Boolean, then the parts of each figure. The Boolean is TRUE in rows of the input, which have no
-/// parts. A row with parts has its key, a time inside its window, and NULL in the other columns.
+/// The operator that prepares time-series aggregates. It emits the input's columns, a Boolean, then the parts of each
+/// call. The Boolean is TRUE in passed-through input rows, which have no parts. A row with parts has its key, a time
+/// inside its window, and NULL in the other columns.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Figures {
     pub keys: Vec<usize>,
     /// The column of event time.
     pub time: usize,
-    /// The windows of the aggregate behind. None: a GROUP BY without windows.
+    /// The windows of the downstream aggregate. `None`: a GROUP BY without windows.
     pub window: Option<Window>,
     /// See [`WindowAggregate::zone`].
     pub zone: Option<String>,
     pub figures: Vec<Figure>,
-    /// The rows of the input are passed on, for other aggregates.
+    /// Input rows are also passed through, for other aggregates.
     pub passes: bool,
     pub ttl_ms: Option<u64>,
 }

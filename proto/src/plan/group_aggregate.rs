@@ -3,16 +3,16 @@
 use super::explain::{column_names, lasting};
 use super::*;
 
-/// A changelog. Output: keys, aggregates, `_op`.
+/// Aggregation without a window, which emits a changelog. Output: keys, aggregates, `_op`.
 ///
-/// Within one input batch the updates of a key are folded: at most one -U/+U pair (or +I, or -D) leaves a batch.
+/// The updates of a key within one input batch are merged: at most one -U/+U pair (or +I, or -D) is emitted per key and batch.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct GroupAggregate {
     pub keys: Vec<usize>,
     pub aggregates: Vec<Aggregate>,
     /// The input is a changelog: rows with -U and -D are retracted.
     pub retracting: bool,
-    /// `SET 'table.exec.state.ttl'`, ms since the last update of a key by the processing clock. None: for ever.
+    /// `SET 'table.exec.state.ttl'`: ms of processing time since a key's last update. `None`: state never expires.
     pub ttl_ms: Option<u64>,
 }
 

@@ -1,36 +1,35 @@
-//! State that another operator has written: a job has another text, and one of its operators goes on with what the text before
-//! had counted.
+//! State inheritance: an operator of a new revision resumes with the state that an operator of the previous revision wrote.
 
 use super::{Aggregate, OperatorKind, Phase, Plan};
 use crate::ids::OperatorId;
 use serde::{Deserialize, Serialize};
 
-/// Who goes on with whose state.
+/// Maps the state of an operator of the previous revision to the operator that inherits it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heir {
-    /// Whose state a checkpoint holds.
+    /// The operator whose state the checkpoint holds.
     pub old: OperatorId,
-    /// Of the plan that this stands in.
+    /// The operator of this plan that inherits the state.
     pub new: OperatorId,
-    /// The aggregates whose values the state holds, in its order.
+    /// The aggregates whose values the state holds, in stored order.
     pub written: Vec<Aggregate>,
-    /// For each aggregate of the new operator its number among those, from 1. 0: it is new, and sees what comes from now on.
+    /// For each aggregate of the new operator, its 1-based index in `written`. 0: it is new, and sees only future rows.
     pub from: Vec<usize>,
-    /// In words, those that go on, those that begin, and those whose values are dropped.
+    /// Descriptions of the aggregates that are kept, that are new, and whose values are dropped.
     pub kept: Vec<String>,
     pub fresh: Vec<String>,
     pub gone: Vec<String>,
-    /// The rows so far were chosen by another WHERE.
+    /// The existing state was built from rows selected by a different WHERE clause.
     pub refiltered: bool,
 }
 
 impl Heir {
-    /// The state is not as the new operator writes it.
+    /// Whether the state must be rewritten, because its layout differs from the new operator's.
     pub fn rewrites(&self) -> bool {
         self.from.len() != self.written.len() || self.from.iter().enumerate().any(|(at, from)| *from != at + 1)
     }
 
-    /// Of state that is older than the one which `next` goes on with. None: `next` is for another operator's.
+    /// Composes this mapping with the following mapping `next`. Returns `None` if `next` inherits from a different operator.
     pub fn then(&self, next: &Heir) -> Option<Heir> {
         let through = |from: &usize| from.checked_sub(1).and_then(|at| self.from.get(at)).copied().unwrap_or(0);
         (self.new == next.old).then(|| Heir {
@@ -44,7 +43,7 @@ impl Heir {
 }
 
 impl OperatorKind {
-    /// The keys of an operator whose state holds values of aggregates for each of them, and these.
+    /// Returns the keys and aggregates of an operator whose state holds aggregate values per key.
     pub fn grouped(&self) -> Option<(&[usize], &[Aggregate])> {
         match self {
             OperatorKind::WindowAggregate(window) if window.phase != Phase::Local => {
@@ -77,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn heirs_of_heirs_have_what_both_have_kept() {
+    fn composed_mappings_keep_what_both_keep() {
         let ids = [1, 2, 3].map(OperatorId);
         let first = Heir { old: ids[0], new: ids[1], from: vec![2, 0, 1], ..Heir::default() };
         let second = Heir { old: ids[1], new: ids[2], from: vec![3, 2, 0, 1], refiltered: true, ..Heir::default() };

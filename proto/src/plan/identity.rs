@@ -1,8 +1,8 @@
-//! The text from which ids of operators are made, for what is written into it whole: types, expressions and calls.
+//! The canonical strings of types, expressions and calls, from which operator ids are hashed.
 //!
-//! State is found by ids, so this text never changes. It shows the names that types and fields had in the first release; whoever
-//! renames one of them, or adds a field, leaves it as it is. Names of values without fields are those of today, and a test holds
-//! them: `names_in_ids_of_operators_never_change`.
+//! State is looked up by operator id, so these strings must never change. They use the names that types and fields had
+//! in the first release, and stay the same when one is renamed or a field is added. Variants without fields are printed
+//! under their current names, which the test `names_in_ids_of_operators_never_change` pins.
 
 use super::{Aggregate, Frame, LookupValue, Order, OverCall};
 use crate::expr::{Expr, ExprKind, Scalar};
@@ -90,7 +90,7 @@ pub fn aggregate(call: &Aggregate) -> String {
     )
 }
 
-/// Aggregates of groups and windows, by the names that SQL has for them.
+/// The aggregate calls of groups and windows, under their SQL names.
 pub fn calls(calls: &[Aggregate]) -> String {
     let one = |call: &Aggregate| {
         let distinct = if call.distinct { " distinct" } else { "" };

@@ -1,34 +1,35 @@
-//! Joins of two inputs over all their rows, or within a time; and what all joins have in common.
+//! Regular joins and interval joins, and the code that all joins share.
 
 use super::explain::{duration, filtered, name, pairs};
 use super::validate::{column, expression};
 use super::*;
 
-/// Join of two inputs on equal keys, over all their rows. Output of Inner, Left, Right, Full: left columns then right columns; of
-/// Semi and Anti: left columns. `_op` last when rows may be taken back ([`Join::updates`]).
+/// An equi-join of two inputs over all their rows. Inner, Left, Right and Full emit the left columns, then the right
+/// ones; Semi and Anti only the left. `_op` is last if rows may be retracted ([`Join::updates`]).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Join {
     pub kind: JoinKind,
-    /// Equal pairs, (left column, right column); types are equal.
+    /// The equi-join keys as (left column, right column), with equal types.
     pub keys: Vec<(usize, usize)>,
-    /// NULL is equal to NULL, as INTERSECT has it. Else rows with a NULL key match nothing.
+    /// NULL equals NULL, as in INTERSECT. Otherwise rows with a NULL key match nothing.
     pub matches_nulls: bool,
-    /// Over left columns then right columns, both without `_op`: what else a pair must fulfil.
+    /// An additional join condition over the left and then the right columns, both without `_op`.
     pub filter: Option<Expr>,
     /// The left input is a changelog.
     pub left_retracting: bool,
     pub right_retracting: bool,
-    /// `SET 'table.exec.state.ttl'`, ms since a row came by the processing clock. None: for ever.
+    /// `SET 'table.exec.state.ttl'`: ms of processing time since a row arrived. `None`: state never expires.
     pub ttl_ms: Option<u64>,
-    /// The time to live of the right input's rows, where it is another; 0: for ever.
+    /// The TTL of the right input's rows, if it differs. 0: they never expire.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub right_ttl_ms: Option<u64>,
-    /// Rows meet within a time that `filter` asks for. What has not met by then leaves once, so nothing is taken back.
+    /// Set for an interval join, whose time bounds come from `filter`. An unmatched row is emitted once, when its
+    /// interval has passed, so nothing is retracted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interval: Option<JoinInterval>,
 }
 
-/// The left event time less the right one: at least and at most so many ms.
+/// The bounds of an interval join: minimum and maximum of left event time minus right event time, in ms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinInterval {
     pub left_time: usize,
@@ -38,12 +39,12 @@ pub struct JoinInterval {
 }
 
 impl Join {
-    /// For how long the rows of each input are kept.
+    /// The TTL of each input's rows.
     pub fn ttls_ms(&self) -> [Option<u64>; 2] {
         [self.ttl_ms, self.right_ttl_ms.map_or(self.ttl_ms, |ms| Some(ms).filter(|ms| *ms > 0))]
     }
 
-    /// Rows that are only inserted make rows that are only inserted.
+    /// Whether insert-only inputs produce insert-only output.
     pub const fn appends(&self) -> bool {
         self.interval.is_some() || matches!(self.kind, JoinKind::Inner | JoinKind::Semi)
     }
@@ -64,7 +65,7 @@ pub enum JoinKind {
 }
 
 impl OperatorKind {
-    /// Columns of the two inputs of a join whose values are equal.
+    /// The equi-join keys of a join, as (left column, right column).
     pub fn pairs(&self) -> &[(usize, usize)] {
         match self {
             OperatorKind::WindowJoin(join) => &join.keys,
@@ -75,7 +76,7 @@ impl OperatorKind {
     }
 }
 
-/// Rows of two inputs whose keys are equal meet. `changelogs`: which of them are some.
+/// The properties of a join whose inputs are partitioned by its keys. `changelogs` marks the inputs that are changelogs.
 pub(super) fn meet(keys: &[(usize, usize)], changelogs: [bool; 2]) -> Facts {
     let (left, right) = (keys.iter().map(|pair| pair.0), keys.iter().map(|pair| pair.1));
     let inputs = vec![Input::by_key(left, changelogs[0]), Input::by_key(right, changelogs[1])];
@@ -96,7 +97,7 @@ pub(super) fn filter_identity(filter: &Option<Expr>) -> String {
     filter.as_ref().map(Expr::to_string).unwrap_or_default()
 }
 
-/// The columns that a join of these makes.
+/// The output columns of a join of these inputs.
 pub(super) fn joined(
     kind: JoinKind,
     keys: &[(usize, usize)],
@@ -132,7 +133,7 @@ impl Describe for Join {
             (true, true) => Changes::AsInputs,
             (true, false) => Changes::None,
         };
-        // Rows that have met their counterpart do not wait.
+        // Inner and semi joins emit on a match, so their rows do not wait for event time.
         let interval = self.interval.filter(|_| !matches!(self.kind, JoinKind::Inner | JoinKind::Semi));
         let time = interval.map(|interval| Time::Event { column: interval.left_time });
         Facts { changes, time, ..meet(&self.keys, [self.left_retracting, self.right_retracting]) }
@@ -147,7 +148,7 @@ impl Describe for Join {
             Time::Event { column: interval.left_time }.check(&left)?;
             Time::Event { column: interval.right_time }.check(&right)?;
             if self.left_retracting || self.right_retracting || self.matches_nulls {
-                return Err("a join within an interval takes no changelog, and NULL is not equal to NULL".into());
+                return Err("an interval join takes no changelog, and NULL is not equal to NULL".into());
             }
             if interval.least_ms > interval.most_ms {
                 return Err(format!("an interval from {} to {} ms", interval.least_ms, interval.most_ms));

@@ -1,10 +1,10 @@
-//! Operators that learn from the rows of a stream, one row after the other.
+//! Operators for online learning, which process a stream one row at a time.
 
 use super::explain::{column_names, lasting};
 use super::validate::column;
 use super::*;
 
-/// `ML_LEARN`: input columns, then what the model said before it learned from the row.
+/// `ML_LEARN`: emits the input columns, then the model's prediction from before it learned from the row.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Learn {
     /// The declared columns without METADATA outputs. Its bindings name the outputs of [`Learner::graph_outputs`].
@@ -30,7 +30,7 @@ pub enum Algorithm {
     BoostedTrees,
 }
 
-/// An algorithm with its options.
+/// A learning algorithm with its hyperparameters.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Learner {
     pub algorithm: Algorithm,
@@ -41,11 +41,11 @@ pub struct Learner {
     pub rate: f64,
     pub intercept_rate: f64,
     pub l2: f64,
-    /// The largest gradient of the loss.
+    /// Gradients of the loss are clipped to this value.
     pub clip: f64,
-    /// The weight of a row of the second of two classes.
+    /// The weight of rows of the positive (second) class in binary classification.
     pub positive_weight: f64,
-    /// Trees are fitted to the newest rows: at most this many.
+    /// Trees are fitted to at most this many of the newest rows.
     pub window_rows: u64,
     /// A larger budget gives more trees.
     pub budget: f64,
@@ -53,14 +53,14 @@ pub struct Learner {
     pub only_better: bool,
 }
 
-/// When a learner makes a version, and what becomes of it.
+/// When a learner publishes a model version, and what the registry does with it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Publish {
-    /// 0: time alone makes no version.
+    /// 0: no versions are published periodically.
     pub interval_ms: u64,
     pub on_loss: bool,
     pub on_drift: bool,
-    /// Rows between two versions.
+    /// Minimum number of rows between two versions.
     pub min_rows: u64,
     pub action: PublishAction,
     /// The options of the rollout, as the planner has checked them.
@@ -74,7 +74,7 @@ pub enum PublishAction {
     Register,
 }
 
-/// `ML_CHANGE`: input columns, then whether the detector of the row's key has found a change at this row.
+/// `ML_CHANGE`: emits the input columns, then whether the detector of the row's key found a change at this row.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Change {
     pub detector: Detector,
@@ -95,7 +95,7 @@ pub enum Detector {
 }
 
 impl Algorithm {
-    /// With the values of `'algorithm'`.
+    /// All algorithms with their values of `'algorithm'`.
     pub const ALL: [(&str, Algorithm); 6] = [
         ("linear-regression", Algorithm::Linear),
         ("logistic-regression", Algorithm::Logistic),
@@ -111,7 +111,7 @@ impl Algorithm {
 }
 
 impl Learner {
-    /// The names of the outputs of the graphs that it publishes.
+    /// The output names of the ONNX graphs that the learner publishes.
     pub fn graph_outputs(&self) -> &'static [&'static str] {
         match self.algorithm {
             Algorithm::KMeans => &["label"],
@@ -120,7 +120,7 @@ impl Learner {
         }
     }
 
-    /// The classes as numbers. None: they are texts.
+    /// The class labels as numbers. `None` if they are strings.
     pub fn numbered_classes(&self) -> Option<Vec<i64>> {
         self.classes.iter().map(|class| class.parse().ok()).collect()
     }
@@ -149,7 +149,7 @@ impl Describe for Learn {
     }
 
     fn identity(&self) -> String {
-        // Rates may change; these decide what the parameters mean.
+        // Learning rates may change between revisions; these fields determine what the stored parameters mean.
         let Learner { algorithm, scales, classes, .. } = &self.learner;
         let Learn { args, label, keys, .. } = self;
         format!("learn {} {} {scales} {classes:?} {args:?} {label:?} {keys:?}", self.model.name, algorithm.name())

@@ -1,4 +1,4 @@
-//! Joins with a table outside, which is asked as rows pass.
+//! Lookup joins, which query an external table for each row.
 
 use super::explain::{duration, field_names, filtered, name};
 use super::join::{both, filter_identity};
@@ -10,8 +10,8 @@ use crate::expr::Scalar;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-/// Each row with the rows that a table outside has for its key as the row passes. Output: the input's columns, then
-/// `right`'s. Stateless: what it keeps is a cache.
+/// Joins each row with the rows that an external table currently has for its key. Output: the input's columns, then
+/// `right`'s. It has a cache, but no state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LookupJoin {
     pub table: String,
@@ -19,32 +19,32 @@ pub struct LookupJoin {
     /// None: the values are plain text.
     pub format: Option<Format>,
     pub options: LookupOptions,
-    /// Inner, or Left: a row without a match comes once, with NULLs.
+    /// Inner or Left. With Left, a row without a match is emitted once, with NULLs.
     pub kind: JoinKind,
-    /// What the table is asked by, in the connector's order. A row with a NULL key matches nothing.
+    /// The lookup key, in the connector's order. A row with a NULL key matches nothing.
     pub keys: Vec<LookupKey>,
-    /// The columns of the table that are used, key columns among them.
+    /// The table's columns that are used, including key columns.
     pub right: Schema,
-    /// Over the input's columns then `right`'s: what else a pair must fulfil.
+    /// An additional join condition over the input's columns and then `right`'s.
     pub filter: Option<Expr>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LookupKey {
-    /// Of the table. Its type is the value's.
+    /// The key column of the lookup table. It has the same type as `value`.
     pub field: Field,
     pub value: LookupValue,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LookupValue {
-    /// Of the input.
+    /// A column of the input.
     Column(usize),
     Constant(Scalar),
 }
 
 impl LookupJoin {
-    /// The columns that an answer must hold: those that the key does not give.
+    /// The columns that a response must contain: those that are not part of the key.
     pub fn values(&self) -> Schema {
         let given = |name: &str| self.keys.iter().any(|key| key.field.name == name);
         Schema::new(self.right.fields.iter().filter(|field| !given(&field.name)).cloned().collect())
@@ -52,7 +52,7 @@ impl LookupJoin {
 }
 
 impl LookupKey {
-    /// `device_id = id`, `region = 'eu'`.
+    /// Formats the key as `device_id = id` or `region = 'eu'`.
     fn text(&self, input: &Schema) -> String {
         let LookupKey { field, value } = self;
         match value {
@@ -73,7 +73,7 @@ impl Describe for LookupJoin {
         let left = &inputs[0];
         nesting(&self.right)?;
         if !matches!(self.kind, JoinKind::Inner | JoinKind::Left) {
-            return Err(format!("a lookup is no {:?} join", self.kind));
+            return Err(format!("a lookup cannot be a {:?} join", self.kind));
         }
         if self.keys.is_empty() {
             return Err("a lookup without a key".into());

@@ -1,22 +1,22 @@
-//! OVER windows by time, and rows in the order of time.
+//! OVER windows ordered by time, and sorting by time.
 
 use super::explain::{column_names, duration};
 use super::validate::column;
 use super::*;
 
-/// `OVER (PARTITION BY … ORDER BY time …)`: each row leaves once, when event time has reached it, with what the rows before it
-/// come to. Output: the input's columns, then the calls. Rows whose time has passed are dropped and counted.
+/// `OVER (PARTITION BY … ORDER BY time …)`: emits each row once, when the watermark reaches it, with the aggregates of
+/// the preceding rows. Output: the input's columns, then the calls. Late rows are dropped and counted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Over {
     pub keys: Vec<usize>,
     pub time: Time,
     pub calls: Vec<OverCall>,
-    /// `SET 'table.exec.state.ttl'`, ms since the last change of a key by the processing clock. None: for ever.
+    /// `SET 'table.exec.state.ttl'`: ms of processing time since a key's last change. `None`: state never expires.
     pub ttl_ms: Option<u64>,
-    /// The order in which rows of equal time leave, if there are no calls. Empty: as they came.
+    /// The emit order of rows with equal times, if there are no calls. Empty: arrival order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ties: Vec<Order>,
-    /// The ORDER BY of a query: a row is late only when a newer one has left.
+    /// The operator implements a query's ORDER BY: a row is late only if a newer one has been emitted.
     #[serde(default, skip_serializing_if = "is_false")]
     pub sorts: bool,
 }
@@ -27,39 +27,39 @@ pub enum OverCall {
     Lag(Lag),
 }
 
-/// An aggregate of the rows of a frame.
+/// An aggregate over the rows of an OVER window's frame.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Framed {
     pub aggregate: Aggregate,
     pub frame: Frame,
 }
 
-/// Rows up to the current one.
+/// The frame of an OVER window, which ends at the current row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Frame {
     pub unit: FrameUnit,
-    /// So many rows before it, or milliseconds. None: all.
+    /// Number of preceding rows or milliseconds. `None`: unbounded.
     pub preceding: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum FrameUnit {
     Rows,
-    /// By time; rows of equal time together.
+    /// By time; rows with equal times are peers.
     Range,
 }
 
-/// The column of the row that came so many before.
+/// A call of LAG: the value of `column` in the row `offset` rows earlier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lag {
     pub column: usize,
     pub offset: u64,
-    /// A column of the row itself, for the first ones of a key. None: NULL.
+    /// A column of the current row that is used if there is no such earlier row. `None`: NULL.
     pub default: Option<usize>,
 }
 
 impl OverCall {
-    /// Its result: any value that it is over may be read off it.
+    /// The call's result column, which may reveal any of its input values.
     pub(super) fn output(&self, input: &Schema) -> Result<Column, String> {
         Ok(match self {
             OverCall::Framed(Framed { aggregate, .. }) => {
@@ -78,7 +78,7 @@ impl OverCall {
         })
     }
 
-    /// How far it looks back.
+    /// Describes how far back the call looks.
     fn text(&self) -> String {
         match self {
             OverCall::Framed(Framed { frame, .. }) => match (frame.unit, frame.preceding) {
@@ -109,7 +109,7 @@ impl Describe for Over {
     }
 
     fn identity(&self) -> String {
-        // Nothing for rows as they came: those ids are the older ones.
+        // Add nothing for arrival order, so that the ids of older plans stay the same.
         let ties = if self.ties.is_empty() { String::new() } else { format!(" order {}", identity::order(&self.ties)) };
         format!("over by {:?} {} {}{ties}", self.keys, self.time.identity(), identity::over(&self.calls))
     }

@@ -1,30 +1,30 @@
-//! `MATCH_RECOGNIZE`: sequences of rows that fit a pattern.
+//! `MATCH_RECOGNIZE`: finds sequences of rows that match a pattern.
 
 use super::explain::{column_names, duration};
 use super::identity::{list, option};
 use super::validate::{column, condition, expression};
 use super::*;
 
-/// The rows of each key, in the order in which they come, against a pattern; one row for each match. Output: keys, then measures.
-/// An [`super::Over`] without calls in front of it puts the rows into the order of time.
+/// Matches the rows of each key, in arrival order, against a pattern, and emits one row per match: keys, then measures.
+/// An upstream [`super::Over`] without calls sorts the rows by time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Match {
     pub keys: Vec<usize>,
     pub time: Time,
-    /// The pattern: one after the other, without other rows between them.
+    /// The pattern: variables in sequence, with strict contiguity.
     pub variables: Vec<Variable>,
-    /// What conditions and measures read.
+    /// The values that conditions and measures read.
     pub items: Vec<Item>,
-    /// Over the items.
+    /// Expressions over `items`.
     pub measures: Vec<Expr>,
     pub skip: Skip,
     /// The variable of [`Skip::ToFirst`] and [`Skip::ToLast`].
     pub skip_variable: Option<usize>,
-    /// From the first row of a match to its last one: less than this.
+    /// A match must span less than this time from its first row to its last.
     pub within_ms: Option<u64>,
     /// The operator ignores this field. Plans of earlier versions have `table.exec.state.ttl` here.
     pub ttl_ms: Option<u64>,
-    /// The order of rows that come together with equal times. Empty: as they come.
+    /// The order of rows that arrive together with equal times. Empty: arrival order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ties: Vec<Order>,
 }
@@ -33,15 +33,15 @@ pub struct Match {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Variable {
     pub least: u32,
-    /// None: any number of rows.
+    /// Maximum number of rows. `None`: unbounded.
     pub most: Option<u32>,
-    /// Takes every row that it can: the next variable gets none that fulfils this one's condition.
+    /// Matches as many rows as possible: the next variable gets no row that satisfies this variable's condition.
     pub greedy: bool,
-    /// Over the items. None: every row fits.
+    /// An expression over the items. `None`: every row matches.
     pub condition: Option<Expr>,
 }
 
-/// A value of the rows that a match has so far, the current one among them.
+/// A value computed from the rows of a partial match, including the current row.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Item {
     /// The variable whose rows are read. None: all rows of the match.
@@ -56,7 +56,7 @@ pub enum Pick {
     Aggregate(Aggregate),
 }
 
-/// A column of the row that is so many from the first or the last.
+/// The argument of FIRST or LAST: a column of the row at `offset` from the first or last row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Picked {
     pub column: usize,
@@ -73,7 +73,7 @@ pub enum Skip {
 }
 
 impl Item {
-    /// None: the input has no such column.
+    /// The item's type. `None` if the input has no such column.
     pub fn ty(&self, input: &Schema) -> Option<DataType> {
         match &self.kind {
             Pick::First(picked) | Pick::Last(picked) => Some(input.fields.get(picked.column)?.ty.clone()),
@@ -83,7 +83,7 @@ impl Item {
 }
 
 impl Match {
-    /// The columns of the input that values come from.
+    /// The input columns that the items read.
     pub fn columns(&self) -> impl Iterator<Item = usize> {
         self.items
             .iter()
@@ -155,14 +155,14 @@ impl Describe for Match {
             }
         }
         if self.variables.iter().all(|variable| variable.least == 0) {
-            return Err("a pattern that no row is needed for".into());
+            return Err("a pattern that matches an empty sequence".into());
         }
         let skips = matches!(self.skip, Skip::ToFirst | Skip::ToLast);
         if skips != self.skip_variable.is_some_and(|variable| variable < self.variables.len()) {
             return Err("the next match begins at a variable that is not in the pattern".into());
         }
         let mut made = Column::picked(input, &self.keys, "key")?;
-        // A measure may be made of any of them.
+        // A measure may depend on any of these columns.
         let read: Vec<usize> = self.columns().collect();
         for measure in &self.measures {
             expression(measure, &items, "measure")?;
@@ -174,7 +174,7 @@ impl Describe for Match {
     fn identity(&self) -> String {
         let (variables, items) = (list(&self.variables, Variable::identity), list(&self.items, Item::identity));
         let measures = list(&self.measures, identity::expression);
-        // Nothing for rows as they come: those ids are the older ones.
+        // Add nothing for arrival order, so that the ids of older plans stay the same.
         let ties = if self.ties.is_empty() { String::new() } else { format!(" order {}", identity::order(&self.ties)) };
         let (keys, by, variable, within) = (&self.keys, self.time.identity(), self.skip_variable, self.within_ms);
         format!("match by {keys:?} {by} {variables} {items} {measures} {:?} {variable:?} {within:?}{ties}", self.skip)

@@ -1,11 +1,11 @@
-//! Models over the rows of a stream.
+//! Model inference over the rows of a stream.
 
 use super::explain::{column_names, field_names, name};
 use super::validate::column;
 use super::*;
 use std::collections::HashSet;
 
-/// `ML_PREDICT`: input columns, then the model's outputs.
+/// `ML_PREDICT`: emits the input columns, then the model's outputs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Predict {
     pub model: Model,
@@ -17,11 +17,11 @@ pub struct Predict {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Model {
     pub name: String,
-    /// `onnx`; or `registry` or `learn`, which have no digest.
+    /// `onnx`, `registry` or `learn`. The last two have no digest.
     pub provider: String,
     /// The file, or the model's name in the registry.
     pub path: String,
-    /// crc32 and length of the file that was checked at plan time; a worker refuses another.
+    /// CRC32 and length of the file that was checked at planning time. A worker rejects a different file.
     pub digest: String,
     pub inputs: Schema,
     pub outputs: Schema,
@@ -32,7 +32,7 @@ pub struct Model {
 }
 
 impl Model {
-    /// The columns that the model makes of these columns of the input.
+    /// The model's output columns for the input columns `args`.
     pub(super) fn columns(&self, input: &Schema, args: &[usize]) -> Result<Vec<Column>, String> {
         if args.len() != self.inputs.len() {
             return Err(format!("{} columns for the {} inputs of the model", args.len(), self.inputs.len()));
@@ -50,9 +50,9 @@ impl Model {
         Ok(self.outputs.fields.iter().map(scored).collect())
     }
 
-    /// The bindings of declared outputs to those of a classifier, by their types: a float is the probability of the second of two
-    /// classes, or there is one for each class; an ARRAY has all probabilities; any other column is the label. None: the number
-    /// of floats does not fit.
+    /// Binds the declared outputs to a classifier's outputs by type. A single float is the probability of the second of
+    /// two classes; otherwise there is one float per class. An ARRAY holds all probabilities, and any other column is
+    /// the label. Returns `None` if the number of floats does not fit.
     pub fn by_type(outputs: &Schema, label: &str, probabilities: &str, classes: usize) -> Option<Vec<String>> {
         let is_float = |ty: &DataType| matches!(ty, DataType::Float32 | DataType::Float64);
         let mut next = match outputs.fields.iter().filter(|field| is_float(&field.ty)).count() {

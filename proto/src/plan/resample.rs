@@ -5,27 +5,28 @@ use super::validate::column;
 use super::window::{check_zone, zone_identity};
 use super::*;
 
-/// Output: for each key and each point of time its newest row until then, with the point in the column `time`; then that row's
-/// age in seconds (Float64).
+/// For each key and each point in time, emits the newest row so far, with the point in the column `time`, followed by
+/// that row's age in seconds (Float64).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Resample {
     pub keys: Vec<usize>,
     /// The column of event time.
     pub time: usize,
-    /// The points are the multiples of this.
+    /// The points in time are the multiples of this step.
     pub step_ms: i64,
-    /// The time zone whose clocks the points follow. None: UTC.
+    /// The time zone that the points are aligned to. `None`: UTC.
     pub zone: Option<String>,
-    /// An older row gives NULL in all columns but the keys and the time.
+    /// A row older than this gives NULL in all columns except the keys and the time.
     pub max_age_ms: Option<i64>,
-    /// A key whose row is older than this is forgotten.
+    /// A key's state is dropped once its row is older than this.
     pub forget_ms: i64,
-    /// Columns of DOUBLE that follow the line to the next row, if that is at most `max_age_ms` after the one before.
+    /// DOUBLE columns that are interpolated linearly towards the next row, if that is at most `max_age_ms` after the
+    /// previous one.
     pub linear: Vec<usize>,
 }
 
 impl Resample {
-    /// How long a point waits for the row after it.
+    /// How long a point is delayed to wait for the next row.
     pub fn delay_ms(&self) -> i64 {
         self.max_age_ms.filter(|_| !self.linear.is_empty()).unwrap_or(0)
     }

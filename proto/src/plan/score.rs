@@ -5,7 +5,7 @@ use super::validate::column;
 use super::*;
 use crate::model::Reference;
 
-/// `ML_PREDICT` with a model of the registry: input columns, then the declared outputs.
+/// `ML_PREDICT` with a registry model: emits the input columns, then the declared outputs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Score {
     pub reference: Reference,
@@ -14,13 +14,13 @@ pub struct Score {
     /// For each declared output: [`Score::VERSION`], [`Score::VARIANT`], or empty for the model's next output.
     pub metadata: Vec<String>,
     pub args: Vec<usize>,
-    /// The columns whose values decide between champion and candidate.
+    /// The columns whose values route a row to the champion or the candidate.
     pub split_keys: Vec<usize>,
-    /// A call of the model that takes longer counts for the guard `latency`.
+    /// An inference call that takes longer counts against the guard `latency`.
     pub slow_ms: u64,
 }
 
-/// The first step of `ML_DRIFT`: each row once for each input of the model, with [`Bins::added`].
+/// The first step of `ML_DRIFT`: emits each row once per model input, with the columns [`Bins::added`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Bins {
     pub reference: Reference,
@@ -30,8 +30,8 @@ pub struct Bins {
     pub args: Vec<usize>,
 }
 
-/// Adds up the rows of a table on `'connector' = 'model-guard'`: a version, its judged rows, and a count for each guard. It
-/// passes no rows on.
+/// Sums the rows of a table with `'connector' = 'model-guard'`: a version, its number of evaluated rows, and a count
+/// per guard. It emits no rows.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Guard {
     pub reference: Reference,
@@ -45,7 +45,7 @@ impl Score {
     pub const VERSION: &str = "version";
     pub const VARIANT: &str = "variant";
 
-    /// The guards that each such operator counts.
+    /// The built-in guards, which every `Score` operator counts.
     pub const ERRORS: &str = "errors";
     pub const LATENCY: &str = "latency";
     pub const ALERTS: &str = "alerts";
@@ -71,7 +71,7 @@ impl Describe for Score {
     }
 
     fn identity(&self) -> String {
-        // The same as with a file: state downstream stays when a job moves its model into the registry.
+        // The same identity as for a model file, so downstream state is kept when a job moves its model into the registry.
         format!("predict {} {:?}", self.model.name, self.args)
     }
 
@@ -99,7 +99,7 @@ impl Bins {
     /// The bin of a value that is NULL or NaN.
     pub const MISSING: i64 = -1;
 
-    /// The input's name, the version, the shares of the bins in its profile as f64 LE, and the bin of the value.
+    /// The appended columns: the input's name, the version, the profile's bin shares as little-endian f64, and the value's bin.
     pub fn added() -> Vec<Field> {
         let columns = [
             ("__ef_feature", DataType::String),
@@ -149,7 +149,7 @@ impl Describe for Bins {
 impl Guard {
     pub const CONNECTOR: &str = "model-guard";
 
-    /// The guard whose count is that of wrong predictions: accuracy follows from it.
+    /// The guard that counts wrong predictions, from which accuracy is derived.
     pub const WRONG: &str = "wrong";
 }
 
@@ -187,7 +187,8 @@ impl Describe for Guard {
 }
 
 impl Plan {
-    /// The references of all operators, sorted, each once. One is optional only if it is so for all of its operators.
+    /// The distinct model references of all operators, sorted. A reference is optional only if it is optional for all
+    /// its operators.
     pub fn references(&self) -> Vec<Reference> {
         let mut all: Vec<Reference> =
             self.operators.iter().filter_map(|op| op.kind.about().reference()).cloned().collect();

@@ -3,7 +3,7 @@
 use super::explain::{duration, name};
 use super::*;
 
-/// Passes rows on as they are, and holds the watermark back.
+/// Passes rows through unchanged, and delays the watermark.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SetEventTime {
     pub column: usize,

@@ -1,4 +1,4 @@
-//! Tables that are written, and what they promise.
+//! The sink operator and its delivery guarantee.
 
 use super::explain::{column_names, field_names};
 use super::validate::column;
@@ -20,7 +20,7 @@ pub struct Sink {
 
 impl Describe for Sink {
     fn facts(&self) -> Facts {
-        // Its keys say where rows go, too, but they may be there already: the planner sees to that.
+        // The keys also determine partitioning, but the input may already be partitioned by them, so the planner handles that.
         Facts::new(vec![Input::any(self.changelog)])
     }
 
@@ -55,7 +55,7 @@ impl Describe for Sink {
                 format!("bridge '{}' of '{}' to {}", bridge.stream, bridge.site, bridge.address)
             }
         };
-        // Between the parts of a job columns have no names.
+        // A bridge between the parts of a job has no column names of its own.
         let is_between = matches!(&self.connector, SinkConnector::Bridge(bridge) if bridge.address.is_empty());
         let schema = if is_between { &inputs[0] } else { output };
         let connector = given.unwrap_or(connector);

@@ -1,4 +1,4 @@
-//! Tables that are read, and their event time.
+//! The source operator and its watermarks.
 
 use super::calc::passes;
 use super::explain::{duration, field_names, in_names, projection};
@@ -13,25 +13,25 @@ use std::fmt::Write;
 pub struct Source {
     pub table: String,
     pub connector: SourceConnector,
-    /// None for connectors that make rows themselves (datagen, nexmark).
+    /// `None` for connectors that generate rows themselves (datagen, nexmark).
     pub format: Option<Format>,
-    /// The columns that the connector and format deliver, pruned to what is used; METADATA columns behind those of the
-    /// format, and `_op` last of all where the table is a changelog ([`Source::is_changelog`]).
+    /// The columns that the connector and format produce, pruned to those in use. METADATA columns follow the format's,
+    /// and `_op` is last if the table is a changelog ([`Source::is_changelog`]).
     pub physical: Schema,
     /// METADATA columns: (position in `physical`, key), e.g. `file.path`.
     pub metadata: Vec<(usize, String)>,
-    /// Over `physical`: the output columns of the operator (computed columns included), `_op` last as there.
+    /// The operator's output columns, including computed ones, as expressions over `physical`. `_op` stays last.
     pub project: Vec<Expr>,
     pub watermark: Option<Watermark>,
 }
 
 impl Source {
-    /// Rows say what they do to those before them.
+    /// Whether the table is a changelog, whose rows carry a row kind.
     pub fn is_changelog(&self) -> bool {
         self.format.as_ref().is_some_and(Format::reads_changelog)
     }
 
-    /// The columns that the format decodes, and those of METADATA in the order of the schema: position, field, key.
+    /// Returns the columns that the format decodes, and the METADATA columns in schema order as (position, field, key).
     pub fn decoded_and_metadata(&self) -> (Schema, Vec<(usize, Field, String)>) {
         let (mut decoded, mut metadata) = (Vec::new(), Vec::new());
         for (index, field) in self.physical.fields.iter().enumerate() {
@@ -44,27 +44,28 @@ impl Source {
     }
 }
 
-/// Over the source's `physical` columns: an expression of type Timestamp or TimestampLtz. The watermark of a split
-/// is the maximum of its value over the rows read; NULLs are passed over.
+/// A source's WATERMARK definition: a Timestamp or TimestampLtz expression over its `physical` columns. A split's
+/// watermark is the maximum over the rows read, ignoring NULLs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Watermark {
     pub expr: Expr,
-    /// A split that delivers nothing for this long stops holding back the others. None: never.
+    /// A split without rows for this long becomes idle and stops holding back the others. `None`: never.
     pub idle_timeout_ms: Option<u64>,
-    /// A time that is further ahead of the worker's clock and of the other rows moves no watermark. None: every time does.
+    /// A time that is further than this ahead of the worker's clock and the other rows does not advance the watermark.
+    /// `None`: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_ahead_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "Progress::is_by_row")]
     pub progress: Progress,
 }
 
-/// How the event time of a source that ends goes on. That of one without an end always goes on by row.
+/// How the watermark of a bounded source advances. In an unbounded source it always advances by row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Progress {
-    /// With every row, as the expression says. What comes behind it is late.
+    /// With every row, following the watermark expression. Older rows that arrive afterwards are late.
     #[default]
     ByRow,
-    /// No further than the source can see that no older rows follow.
+    /// Only as far as the source can tell, by looking ahead, that no older rows follow.
     LookAhead,
     /// At the end of the input only.
     AtEnd,

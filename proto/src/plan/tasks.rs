@@ -1,8 +1,8 @@
-//! Which operators share a task, and which tasks share a fate: derived from the plan alone, so that coordinator and
-//! workers come to the same answer.
+//! Groups operators into tasks and tasks into failover regions. Both are derived from the plan alone, so that
+//! coordinator and workers agree.
 //!
-//! A task is a tree of operators fused by plain calls, named by its root; its subtask i runs subtask i of each. A
-//! region is a set of tasks that exchange rows, directly or not: when one of them restarts, all of it does.
+//! A task is a tree of operators chained by direct calls, identified by its root; its subtask i runs subtask i of each
+//! operator. A region is a set of tasks that exchange rows, directly or indirectly, and restart together.
 
 use super::{Edge, Exchange, Plan};
 use crate::ids::{OperatorId, SubtaskId};
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Task {
     pub root: OperatorId,
-    /// The root first, then those fused below it, in the plan's order.
+    /// The root first, then the operators chained to it, in plan order.
     pub operators: Vec<OperatorId>,
     pub parallelism: u32,
     pub constraint: Constraint,
@@ -28,7 +28,7 @@ impl Task {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tasks {
-    /// In the plan's order of their roots.
+    /// Sorted by their roots' positions in the plan.
     pub tasks: Vec<Task>,
     pub regions: u32,
 }
@@ -45,8 +45,8 @@ impl Tasks {
 }
 
 impl Plan {
-    /// True if the edge is a plain call: the consumer has no other input, no row changes its subtask, and both may run
-    /// in the same places.
+    /// Whether the edge is chained as a direct call: the consumer has no other input, no row changes its subtask, and
+    /// both operators have the same placement constraint.
     pub fn is_fused(&self, edge: &Edge) -> bool {
         let (Some(from), Some(to)) = (self.operator(edge.from), self.operator(edge.to)) else { return false };
         let same_subtask = match edge.exchange {
@@ -60,7 +60,7 @@ impl Plan {
     }
 
     pub fn tasks(&self) -> Tasks {
-        // The root of each operator's task. Operators are in topological order, so a feeder's is known.
+        // The root of each operator's task. Operators are in topological order, so an upstream operator's root is already known.
         let mut roots: BTreeMap<OperatorId, OperatorId> = BTreeMap::new();
         let mut tasks: Vec<Task> = Vec::new();
         for op in &self.operators {
@@ -82,11 +82,11 @@ impl Plan {
         Tasks { tasks, regions }
     }
 
-    /// Connected tasks get one number, in the order of their first task.
+    /// Gives connected tasks the same region number, in the order of their first task.
     fn number_regions(&self, roots: &BTreeMap<OperatorId, OperatorId>, tasks: &mut [Task]) -> u32 {
         let position: BTreeMap<OperatorId, usize> =
             tasks.iter().enumerate().map(|(position, task)| (task.root, position)).collect();
-        // Each task points to one of its region that comes no later; the first points to itself.
+        // Union-find: each task points to an earlier task of its region, and the first task to itself.
         let mut first: Vec<usize> = (0..tasks.len()).collect();
         let find = |first: &[usize], mut at: usize| {
             while first[at] != at {

@@ -1,27 +1,27 @@
-//! Joins with a table whose rows have versions.
+//! Temporal joins with a versioned table.
 
 use super::explain::{name, pairs};
 use super::join::{filter_identity, joined, meet, plain};
 use super::*;
 
-/// `FOR SYSTEM_TIME AS OF` a table whose rows have versions: each row of the left input, once event time has reached it, with the
-/// version of its key that was there at its time. Output: left columns then right columns.
+/// `FOR SYSTEM_TIME AS OF` with a versioned table: when the watermark reaches a left row, joins it with the version of
+/// its key that was valid at its time. Output: the left columns, then the right ones.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TemporalJoin {
-    /// Rows without a version come with NULLs.
+    /// Left rows without a version are emitted with NULLs.
     pub outer: bool,
-    /// Equal pairs, (left column, right column); types are equal. The right columns are the key of the versions.
+    /// The equi-join keys as (left column, right column), with equal types. The right columns are the versioned table's key.
     pub keys: Vec<(usize, usize)>,
-    /// The event time of the rows, and from when on a version is there.
+    /// The event-time column of the left rows, and the column with the start of a version's validity.
     pub left_time: usize,
     pub right_time: usize,
-    /// Over left columns then right columns without `_op`: what else a pair must fulfil.
+    /// An additional join condition over the left and then the right columns, without `_op`.
     pub filter: Option<Expr>,
-    /// `SET 'table.exec.state.ttl'`, ms since the last change of a key by the processing clock. None: for ever.
+    /// `SET 'table.exec.state.ttl'`: ms of processing time since a key's last change. `None`: state never expires.
     pub ttl_ms: Option<u64>,
-    /// As of now: rows do not wait, and all subtasks have the whole right input, of which these columns are the primary
-    /// key. A row takes the place of the one before it, in all subtasks from the same barrier on; without a key all rows
-    /// stay. The times above mean nothing then.
+    /// Set for a processing-time join: left rows do not wait, and the right input is broadcast, with these columns as
+    /// its primary key. A row replaces the previous row of its key in all subtasks from the same barrier on; without a
+    /// key, all rows are kept. The time columns are ignored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared: Option<Vec<usize>>,
 }

@@ -1,10 +1,10 @@
-//! The first rows of each key, and OVER windows by an order that is no time.
+//! Top-N, deduplication, and OVER windows that are not ordered by time.
 
 use super::explain::{column_names, field_names, lasting, name};
 use super::*;
 
-/// The first rows of each key by an order: a changelog, unless they are those of a window that is over. Output: the input's
-/// columns, then the row's number (Int64) if `numbered`, and `_op` of a changelog.
+/// The top N rows of each key. The output is a changelog, except for window Top-N. Columns: the input's, then the row
+/// number (Int64) if `numbered`, then `_op` for a changelog.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TopN {
     pub keys: Vec<usize>,
@@ -14,30 +14,31 @@ pub struct TopN {
     pub numbered: bool,
     /// The input is a changelog.
     pub retracting: bool,
-    /// `SET 'table.exec.state.ttl'`, ms since the last change of a key by the processing clock. None: for ever.
+    /// `SET 'table.exec.state.ttl'`: ms of processing time since a key's last change. `None`: state never expires.
     pub ttl_ms: Option<u64>,
-    /// The keys have a window, whose end is this column: its rows leave once, when it is over.
+    /// For window Top-N: the key column with the window's end. The rows are emitted once, when the window closes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub window_end: Option<usize>,
     /// See [`WindowAggregate::zone`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// One row of each key is asked for, by its time. Ascending: the first row is final, and leaves once, when no earlier one can
-    /// come any more. Descending: of equal times the row that came last counts; by processing time any row that came last.
+    /// Set for deduplication, which keeps one row per key by time. Ascending: the first row is final, and is emitted
+    /// once no earlier row can arrive. Descending: the last arrival wins among equal times, and always in processing
+    /// time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<Time>,
-    /// Rows that have left stay: the changelog has insertions only.
+    /// Emitted rows are never retracted: the changelog has only inserts.
     #[serde(default, skip_serializing_if = "is_false")]
     pub inserts: bool,
-    /// More rows of a key than `limit` are an error: the row of a scalar subquery.
+    /// More than `limit` rows for a key are an error. Used for scalar subqueries.
     #[serde(default, skip_serializing_if = "is_false")]
     pub strict: bool,
-    /// The input is a changelog whose events may come more than once. A row takes the place of the one before it with the same
-    /// key, and one that is taken back leaves none, whatever the key has had.
+    /// The input is a changelog whose events may be duplicated. A row replaces the previous row of its key, and a
+    /// retraction deletes the key's row, whatever it was.
     #[serde(default, skip_serializing_if = "is_false")]
     pub replaces: bool,
-    /// OVER windows by an order that is no time: all rows of a key stay, each with what those up to it come to. The results stand
-    /// behind the input's columns. Only frames without a beginning.
+    /// OVER windows that are not ordered by time: all rows of a key are kept, each with the aggregates of the rows up
+    /// to it. The results follow the input's columns. Only frames with UNBOUNDED PRECEDING are supported.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub calls: Vec<OverCall>,
 }
@@ -52,7 +53,7 @@ pub struct Order {
 impl Order {
     fn text(&self, input: &Schema) -> String {
         let direction = if self.descending { "DESC" } else { "ASC" };
-        // By default NULL is the least.
+        // By default, NULL sorts as the smallest value.
         let nulls = match (self.descending, self.nulls_first) {
             (true, true) => " NULLS FIRST",
             (false, false) => " NULLS LAST",
@@ -79,28 +80,28 @@ impl Describe for TopN {
         let orders = self.order.iter().map(|order| order.column);
         match self.keys.iter().copied().chain(orders).find(|column| *column >= made.len()) {
             Some(column) => return Err(format!("column {column} of {}", made.len())),
-            None if self.order.is_empty() => return Err("the first rows without an order".into()),
+            None if self.order.is_empty() => return Err("Top-N without an order".into()),
             None => {}
         }
         if let Some(time) = self.time {
             time.check(input)?;
             if self.limit != 1 || self.order.len() != 1 {
-                return Err("one row of each key by its time is asked for, and more than one".into());
+                return Err("deduplication by time with a limit or an order of more than one".into());
             }
         }
         if self.inserts && self.retracting && self.time.is_some() {
-            return Err("first rows of a changelog are not final".into());
+            return Err("deduplication of a changelog is not final".into());
         }
         made.extend(self.numbered.then(|| Column::new(DataType::Int64)));
         for call in &self.calls {
             if !matches!(call, OverCall::Framed(call) if call.frame.preceding.is_none()) || self.numbered {
-                return Err("an OVER window by a value that is no sum of all rows before".into());
+                return Err("an OVER window by a value that does not cover all preceding rows".into());
             }
             made.push(call.output(input)?);
         }
         match self.window_end {
-            Some(_) if self.retracting => return Err("the first rows of a window of a changelog".into()),
-            Some(end) if !self.keys.contains(&end) => return Err("the first rows of a window that is no key".into()),
+            Some(_) if self.retracting => return Err("window Top-N of a changelog".into()),
+            Some(end) if !self.keys.contains(&end) => return Err("window Top-N whose window is not a key".into()),
             Some(end) => drop(Time::Event { column: end }.check(input)?),
             None => made.push(Column::new(DataType::Int8)),
         }

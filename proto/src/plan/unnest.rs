@@ -1,17 +1,17 @@
-//! Rows of the items of an array or a map.
+//! `UNNEST`: expands an array or a map into rows.
 
 use super::explain::name;
 use super::validate::column;
 use super::*;
 
-/// `UNNEST`: each row once for each item of an array or each entry of a map, or so many times as a number says. Output: the
-/// input's columns before `column`, then [`Unnest::items`], then the item's number from 1 (Int32) if `numbered`, and `_op` if
+/// `UNNEST`: emits each row once per array item or map entry, or N times for a number N. Output: the input's columns
+/// before `column`, then [`Unnest::items`], then the 1-based item number (Int32) if `numbered`, and `_op` if
 /// `changelog`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Unnest {
-    /// The array, the map or the number: the last column but for `_op`.
+    /// The column with the array, map or number. It is the last one apart from `_op`.
     pub column: usize,
-    /// A row without items comes once, with NULLs.
+    /// A row without items is emitted once, with NULLs.
     pub outer: bool,
     pub numbered: bool,
     /// The input is a changelog.

@@ -1,12 +1,13 @@
-//! Rows that are taken back. Whoever gets an update must have counted the row before it: so an operator that updates its rows and
-//! the one that counts them go on from a checkpoint together, or both begin anew.
+//! Dependencies caused by retractions. An operator that receives an update must have seen the row that it replaces, so
+//! the updating operator and its consumer are either both restored from a checkpoint or both start from scratch.
 
 use super::{Edge, OperatorKind, Plan, Time};
 use crate::ids::OperatorId;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Plan {
-    /// Who counts updates of whom: the first of each pair is an operator with state or a table that is read.
+    /// Returns the (producer, consumer) pairs in which the consumer's state depends on the producer's updates. The
+    /// producer is a stateful operator or a source.
     pub fn updates(&self) -> Vec<(OperatorId, OperatorId)> {
         let inserting = self.inserting();
         let is_updated = |edge: &&Edge| edge.changelog && !inserting.contains(&edge.from);
@@ -17,7 +18,7 @@ impl Plan {
             let from: BTreeSet<OperatorId> =
                 edges.filter_map(|edge| behind.get(&edge.from)).flatten().copied().collect();
             let counts = match &op.kind {
-                // The row of a key that came last counts, whatever came before.
+                // Only the latest row of a key matters, regardless of earlier ones.
                 OperatorKind::TemporalJoin(_) => false,
                 OperatorKind::TopN(top) => top.time != Some(Time::Processing),
                 kind => kind.has_state(),
@@ -31,8 +32,8 @@ impl Plan {
         pairs
     }
 
-    /// Those of `held` that cannot go on with their state because an operator that they update begins anew, or one that updates
-    /// them. Tables go on where they are.
+    /// Returns the operators in `held` that cannot keep their state, because an operator that they update, or that
+    /// updates them, starts from scratch. Sources keep their positions.
     pub fn severed(&self, held: &BTreeSet<OperatorId>) -> BTreeSet<OperatorId> {
         let has_state = |id: OperatorId| self.operator(id).is_some_and(|op| op.kind.has_state());
         let pairs: Vec<_> = self.updates().into_iter().filter(|(from, _)| has_state(*from)).collect();

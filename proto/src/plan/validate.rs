@@ -1,7 +1,7 @@
-//! The rules that every plan keeps. The planner checks its own work with them and a worker what it was sent, so a
-//! broken plan is refused with a name before any row moves.
+//! The invariants of a plan. The planner checks its own output and a worker checks what it receives, so a broken plan
+//! is rejected with a specific error before any row is processed.
 //!
-//! Types decide, names do not: two schemas match when their columns have equal types in equal order.
+//! Schemas are compared by type, not by name: they match if their columns have equal types in the same order.
 
 use super::calc::passes;
 use super::*;
@@ -9,14 +9,14 @@ use crate::expr;
 use crate::schema::{self, OP_COLUMN};
 use std::collections::{BTreeMap, HashSet};
 
-/// A rule that a plan breaks. Our bug, or a damaged file.
+/// A violated plan invariant, caused by a bug or a corrupt file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct PlanError(pub String);
 
 pub(super) type Checked = Result<(), String>;
 
-/// Operators, and edges. Far more than any job has; the checks below look up each in the list of all.
+/// Maximum number of operators, and of edges. Far more than any job has; it bounds the linear searches in the checks.
 const SIZE_MAX: usize = 10_000;
 
 impl Plan {
@@ -55,8 +55,8 @@ impl Plan {
         self.check_heirs()
     }
 
-    /// Operators that take nothing back, though their output may be marked as a changelog: a Calc behind them may leave `_op`
-    /// out.
+    /// The operators that never retract rows, even if their output is marked as a changelog. A downstream Calc may drop
+    /// their `_op`.
     pub(super) fn inserting(&self) -> HashSet<OperatorId> {
         let mut found = HashSet::new();
         for op in &self.operators {
@@ -78,8 +78,8 @@ impl Plan {
         self.inputs_of(id).all(|edge| !edge.changelog)
     }
 
-    /// Whether a Calc hands on rows that are taken back. It may also make plain rows of a changelog, by a column that says what
-    /// each does, or of one that takes nothing back.
+    /// Whether a Calc forwards retractions. It does not if it turns the row kind into an ordinary column, or if its
+    /// input never retracts.
     fn passes_updates(&self, id: OperatorId, calc: &Calc, inserting: &HashSet<OperatorId>) -> Result<bool, String> {
         let is_plain = self.is_plain(id) || inserting.contains(&id);
         Ok(!is_plain && !calc.tells_kinds(&self.input_schema(id, 0)?.0))
@@ -112,7 +112,7 @@ impl Plan {
         }
         let made = match &from.kind {
             OperatorKind::Calc(calc) if self.passes_updates(from.id, calc, inserting)? => Some(true),
-            // It may make a changelog of plain rows, to meet one in a union.
+            // A Calc may convert insert-only rows to a changelog, for a union with one.
             OperatorKind::Calc(_) => None,
             kind => Some(edge.output == Output::Main && kind.about().facts().changes != Changes::None),
         };
@@ -184,7 +184,7 @@ impl Plan {
         for (input, (_, changelog)) in needs.iter().zip(&inputs) {
             match input.changelog {
                 Some(false) if *changelog => return Err("does not take a changelog, and its input is one".into()),
-                Some(true) if !*changelog => return Err("takes a changelog, and its input is none".into()),
+                Some(true) if !*changelog => return Err("takes a changelog, and its input is not one".into()),
                 _ => {}
             }
         }
@@ -208,8 +208,8 @@ impl Plan {
         Ok(())
     }
 
-    /// Rows of one key meet in one subtask: by hash of exactly the keys, since state is laid out by their key group;
-    /// or there is only one subtask.
+    /// Checks that all rows of a key reach the same subtask: either there is only one, or the exchange hashes exactly
+    /// the keys, because state is laid out by their key group.
     fn check_rows(&self, op: &Operator, input: usize, rows: &Rows) -> Checked {
         let wanted = match rows {
             Rows::Any => return Ok(()),
@@ -267,7 +267,7 @@ pub(super) fn nesting(schema: &Schema) -> Checked {
     }
 }
 
-/// An expression of type BOOLEAN.
+/// Checks that the expression is valid and of type BOOLEAN.
 pub(super) fn condition(expr: &Expr, input: &Schema, what: &str) -> Checked {
     expression(expr, input, what)?;
     match expr.ty {

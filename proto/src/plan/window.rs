@@ -1,4 +1,4 @@
-//! Windows, and the clocks that they follow.
+//! Window definitions and their time attributes.
 
 use super::explain::{duration, name};
 use super::validate::{Checked, column};
@@ -7,8 +7,8 @@ use crate::zone::Zone;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// How rows get their windows. Durations and bounds in milliseconds; windows are [start, end) and aligned to the
-/// epoch plus `offset_ms`.
+/// How rows are assigned to windows. Durations and bounds are in milliseconds; windows are `[start, end)` and aligned
+/// to the Unix epoch plus `offset_ms`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Window {
     Tumble {
@@ -29,14 +29,14 @@ pub enum Window {
     Session {
         gap_ms: i64,
     },
-    /// The rows carry their window already: columns of type Timestamp(ms) or TimestampLtz(ms).
+    /// The rows already carry their window's bounds, in columns of type Timestamp(ms) or TimestampLtz(ms).
     Attached {
         start: usize,
         end: usize,
     },
 }
 
-/// The clock of a window.
+/// Whether an operator uses event time or processing time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Time {
     /// Event time: this column (Timestamp or TimestampLtz of any unit). Rows with NULL there are counted as
@@ -46,18 +46,18 @@ pub enum Time {
     Processing,
 }
 
-/// Windows at the same places for all rows: one ends every `step_ms`, and has begun `size_ms` before.
+/// Aligned windows, which are the same for all rows: one ends every `step_ms`, and is `size_ms` long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grid {
     pub size_ms: i64,
     pub step_ms: i64,
     pub offset_ms: i64,
-    /// Windows that begin together, a step longer each, up to `size_ms`.
+    /// Cumulating windows, which share their start and grow by one step each, up to `size_ms`.
     pub cumulates: bool,
 }
 
 impl Window {
-    /// None: each row, or each key, has windows of its own.
+    /// The grid of aligned windows. `None` if the windows differ per row or per key.
     pub const fn grid(&self) -> Option<Grid> {
         let (size_ms, step_ms, offset_ms, cumulates) = match *self {
             Window::Tumble { size_ms, offset_ms } => (size_ms, size_ms, offset_ms, false),
@@ -68,7 +68,7 @@ impl Window {
         Some(Grid { size_ms, step_ms, offset_ms, cumulates })
     }
 
-    /// The function of SQL that makes it, with its lengths in the order of the arguments, and the offset.
+    /// The SQL window function's name, its durations in argument order, and the offset.
     fn to_sql(&self) -> (&'static str, Vec<i64>, i64) {
         match *self {
             Window::Tumble { size_ms, offset_ms } => ("TUMBLE", vec![size_ms], offset_ms),
@@ -79,7 +79,7 @@ impl Window {
         }
     }
 
-    /// What SQL calls it.
+    /// The name of the SQL window function.
     pub fn name(&self) -> &'static str {
         self.to_sql().0
     }
@@ -96,7 +96,7 @@ impl Window {
         }
     }
 
-    /// `zone`: the one whose clocks the windows follow.
+    /// Formats the window for EXPLAIN. `zone` is the time zone that it is aligned to.
     pub(super) fn text(&self, input: &Schema, zone: Option<&str>) -> String {
         let window = match self {
             Window::Attached { start, end } => format!("[{}, {}]", name(input, *start), name(input, *end)),
@@ -107,7 +107,7 @@ impl Window {
 }
 
 impl Time {
-    /// Whether the column is one of instants. None: there is no column.
+    /// Checks the time column, and returns whether it is a TIMESTAMP_LTZ. `None` for processing time.
     pub(super) fn check(self, input: &Schema) -> Result<Option<bool>, String> {
         let Time::Event { column: index } = self else { return Ok(None) };
         match column(input, index, "time")? {
@@ -139,7 +139,7 @@ impl Time {
     }
 }
 
-/// The columns that hold the start and the end of a row's window.
+/// Checks the columns that hold the start and the end of a row's window.
 pub(super) fn check_bounds(input: &Schema, (start, end): (usize, usize)) -> Checked {
     for (index, what) in [(start, "window start"), (end, "window end")] {
         match column(input, index, what)? {
@@ -152,18 +152,19 @@ pub(super) fn check_bounds(input: &Schema, (start, end): (usize, usize)) -> Chec
 
 pub(super) fn check_zone(zone: Option<&str>, ltz: bool) -> Checked {
     match zone {
-        Some(zone) if !ltz => Err(format!("its windows are in {zone}, and its times are no instants")),
+        Some(zone) if !ltz => Err(format!("its windows are in {zone}, and its times are not instants")),
         Some(zone) => Zone::parse(zone).map(drop),
         None => Ok(()),
     }
 }
 
-/// Windows in another zone are others, with other state. Nothing for UTC, whose ids are the older ones.
+/// The zone's part of an operator id, because windows in different zones cannot share state. Empty for UTC, so that
+/// older ids stay the same.
 pub fn zone_identity(zone: Option<&str>) -> String {
     zone.filter(|zone| *zone != "UTC").map_or_else(String::new, |zone| format!(" in {zone}"))
 }
 
-/// The types of window_start, window_end and window_time. `local`: the windows follow a zone's clocks.
+/// The types of window_start, window_end and window_time. `local`: the windows are aligned to a time zone.
 pub fn bound_types(ltz: bool, local: bool) -> [DataType; 3] {
     let of = |ltz| if ltz { DataType::TimestampLtz(Unit::Milli) } else { DataType::Timestamp(Unit::Milli) };
     [of(ltz && !local), of(ltz && !local), of(ltz)]

@@ -14,8 +14,8 @@ pub struct WindowAggregate {
     pub window: Window,
     pub time: Time,
     pub ltz: bool,
-    /// Windows of instants that follow the clocks of this zone: window_start and window_end are what these show, as
-    /// TIMESTAMP(3), and window_time is an instant. None: UTC.
+    /// The time zone that windows over instants are aligned to. window_start and window_end are then local times, as
+    /// TIMESTAMP(3), and window_time is an instant. `None`: UTC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
     /// Columns of the input.
@@ -26,14 +26,14 @@ pub struct WindowAggregate {
     pub late_output: bool,
 }
 
-/// Two-phase aggregation: Local or Slices combines rows, Global merges what comes of them.
+/// The phase of a two-phase aggregation: Local or Slices pre-aggregates rows, and Global merges the partial results.
 ///
 /// Output of Local and Slices (and Global input): keys, then for each aggregate its state columns
 /// ([`Aggregate::state_types`]), then `slice_end` (Int64, ms) and `rows` (Int64, input rows combined).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     Single,
-    /// Before an exchange: combines what it can between two barriers, and judges no row late.
+    /// Before an exchange: pre-aggregates rows between two barriers, and never treats a row as late.
     Local,
     Global,
     /// Before a bridge: keeps each slice by key until the watermark has passed its end, across checkpoints. Late rows are dropped
@@ -42,12 +42,12 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// Whether the output is partial results, and no windows.
+    /// Whether the output consists of partial results rather than final windows.
     pub const fn is_partial(self) -> bool {
         matches!(self, Phase::Local | Phase::Slices)
     }
 
-    /// Before the name of the operator.
+    /// The prefix of the operator's name.
     const fn prefix(self) -> &'static str {
         match self {
             Phase::Single => "",
@@ -61,7 +61,7 @@ impl Phase {
 impl Describe for WindowAggregate {
     fn facts(&self) -> Facts {
         let input = match self.phase {
-            // It combines whatever comes.
+            // The local phase pre-aggregates rows in any partitioning.
             Phase::Local => Input::any(false),
             _ => Input::by_key(self.keys.clone(), false),
         };
@@ -92,7 +92,7 @@ impl Describe for WindowAggregate {
             }
         } else {
             self.window.check(input)?;
-            // Windows that the rows carry are bounded by what clocks show.
+            // With a zone, attached window bounds are local times.
             let ltz = self.ltz && !(self.zone.is_some() && matches!(self.window, Window::Attached { .. }));
             if self.time.check(input)?.is_some_and(|found| found != ltz) {
                 return Err("the window columns and the time column differ in time zone".into());
@@ -133,7 +133,7 @@ impl Describe for WindowAggregate {
         let (phase, input) = (self.phase.prefix(), &inputs[0]);
         let mut window = self.window.text(input, self.zone.as_deref());
         let calls = if self.phase == Phase::Global {
-            // It no longer sees the columns that the functions are over.
+            // The global phase no longer sees the functions' argument columns.
             let names = output.fields.iter().skip(self.keys.len()).take(self.aggregates.len());
             names.map(|field| format!("merge({})", field.name)).collect::<Vec<_>>().join(", ")
         } else {

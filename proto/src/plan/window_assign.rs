@@ -1,4 +1,4 @@
-//! A window function whose rows are used as they are.
+//! A window table function whose rows are used directly, without an aggregate.
 
 use super::explain::name;
 use super::window::{bound_types, check_zone, zone_identity};

@@ -1,4 +1,4 @@
-//! Joins of windows.
+//! Window joins.
 
 use super::explain::{filtered, pairs};
 use super::join::{both, filter_identity, joined, meet};
@@ -12,20 +12,21 @@ use crate::zone::Zone;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WindowJoin {
     pub kind: JoinKind,
-    /// Equal pairs beyond the window, (left column, right column); types are equal. Rows with a NULL key match nothing.
+    /// The equi-join keys besides the window, as (left column, right column), with equal types. Rows with a NULL key
+    /// match nothing.
     pub keys: Vec<(usize, usize)>,
     /// (start column, end column) of each input.
     pub left_window: (usize, usize),
     pub right_window: (usize, usize),
-    /// Over left columns then right columns: what else a pair must fulfil.
+    /// An additional join condition over the left and then the right columns.
     pub filter: Option<Expr>,
-    /// The windows are those of [`super::WindowAggregate::zone`].
+    /// The windows' time zone; see [`super::WindowAggregate::zone`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
 }
 
 impl WindowJoin {
-    /// Equal pairs of columns.
+    /// The window start and end columns as equi-join pairs.
     fn windows(&self) -> [(usize, usize); 2] {
         [(self.left_window.0, self.right_window.0), (self.left_window.1, self.right_window.1)]
     }

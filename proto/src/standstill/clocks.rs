@@ -1,4 +1,4 @@
-//! How far event time of each source is, and since when it stands there.
+//! Tracks each source's watermark, and when it last advanced.
 
 use super::{LONGER_MS, SILENT_MS};
 use crate::connector::SourceConnector;
@@ -8,24 +8,25 @@ use crate::plan::{Operator, OperatorKind, Plan, Progress, Source};
 use crate::rpc::SubtaskLoad;
 use std::collections::BTreeMap;
 
-/// How long a table is usually silent, before it is known.
+/// The assumed pause between a table's watermarks, until one has been measured.
 const USUAL_MS: u64 = 2_500;
 
-/// A table that is so much further in event time has left the other behind, whenever both fell silent.
+/// A table that is this far ahead in event time has overtaken the other, regardless of when they fell silent.
 const APART_MS: i64 = 60_000;
 
 /// The watermark of a source that has ended.
 pub(super) const END_OF_TIME: i64 = i64::MAX;
 
-/// Where event time of a source is.
+/// A source's current watermark and its recent progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Hand {
-    /// The least watermark of its subtasks; i64::MIN before the first. None: the source holds back nobody.
+    /// The minimum watermark of the subtasks; `i64::MIN` before the first. `None`: the source does not hold back event time.
     pub at: Option<i64>,
-    /// Since when it has been there.
+    /// When the watermark last changed.
     pub since_ms: u64,
-    /// How long it usually stays: as long as the last time, until somebody was told of it, or a little less than before. So a
-    /// table that has rows once a minute is soon known for it, and the outage of a day makes nobody wait for the next.
+    /// The usual pause between watermarks: the last pause, capped at the point where it would be reported, and decaying
+    /// only slowly. So a table with rows once a minute is soon recognized as such, and a day-long outage does not delay
+    /// reporting the next one.
     pub usual_ms: u64,
     pub rows: u64,
 }
@@ -33,7 +34,7 @@ pub(super) struct Hand {
 impl Hand {
     fn next(before: Option<&Hand>, at: Option<i64>, rows: u64, now_ms: u64) -> Hand {
         let Some(before) = before else { return Hand { at, since_ms: now_ms, usual_ms: USUAL_MS, rows } };
-        // Partitions without rows hold back others from the first row on.
+        // Partitions without rows hold back the others only from the first row on, so that row restarts the timer.
         let stands = before.at == at && (before.rows > 0 || rows == 0);
         let stood_ms = now_ms.saturating_sub(before.since_ms);
         if stands {
@@ -46,7 +47,7 @@ impl Hand {
         Hand { at, since_ms: now_ms, usual_ms, rows }
     }
 
-    /// Whether windows have rows of this one, and wait for `other`, which it has left behind for so long.
+    /// Whether this source has rows in windows that wait for `other`, which it has been ahead of for `for_ms`.
     pub fn has_left(&self, other: &Hand, for_ms: u64) -> bool {
         let (Some(at), Some(behind)) = (self.at, other.at) else { return false };
         let ahead_ms = at.saturating_sub(behind);
@@ -55,12 +56,12 @@ impl Hand {
     }
 }
 
-/// Event time of a job's sources, by operator, and since when each stands.
+/// The watermark of each of a job's sources, and when it last advanced.
 #[derive(Clone, Debug, Default)]
 pub struct Clocks(pub(super) BTreeMap<OperatorId, Hand>);
 
 impl Clocks {
-    /// To be called before each question, with the newest loads.
+    /// Updates the watermarks from the newest loads. Call it before each query.
     pub fn look(&mut self, plan: &Plan, loads: &[&SubtaskLoad], now_ms: u64) {
         let sources = plan.operators.iter().filter(|op| has_event_time(op));
         let hand = |op: &Operator| {
@@ -68,7 +69,7 @@ impl Clocks {
             let at = of(loads, op.id).filter(holds).map(|load| load.watermark_ms.unwrap_or(i64::MIN)).min();
             let rows = of(loads, op.id).map(|load| load.counts[Counter::RowsIn]).sum();
             let hand = Hand::next(self.0.get(&op.id), at, rows, now_ms);
-            // Once it is back it has time to send what it has.
+            // Restart the timer while the site is offline, so that it has time to send its backlog after reconnecting.
             let is_away = |load: &SubtaskLoad| load.waits_for.as_ref().is_some_and(|site| site.away_since_ms.is_some());
             let since_ms = if of(loads, op.id).any(is_away) { now_ms } else { hand.since_ms };
             (op.id, Hand { since_ms, ..hand })
@@ -76,12 +77,12 @@ impl Clocks {
         self.0 = sources.map(hand).collect();
     }
 
-    /// Something else is in the way of the job, and nobody can tell who is silent by himself.
+    /// Restarts all timers. Used while the job is stalled for another reason, when a silent source cannot be blamed.
     pub fn rest(&mut self, now_ms: u64) {
         self.0.values_mut().for_each(|hand| hand.since_ms = now_ms);
     }
 
-    /// The least watermark. None: no source has one, or all of them rest.
+    /// The minimum watermark. `None` if no source has one, or all are idle.
     pub fn event_time_ms(&self) -> Option<i64> {
         self.0.values().filter_map(|hand| hand.at).filter(|at| *at != i64::MIN).min()
     }
@@ -95,12 +96,12 @@ pub(super) fn is_of_sites(op: &Operator) -> bool {
     matches!(&op.kind, OperatorKind::Source(Source { connector: SourceConnector::Bridge(_), .. }))
 }
 
-/// Whether an operator is a source whose event time goes on with its rows. That of an input with an end may wait for the end.
+/// Whether the operator is a source whose watermark advances with its rows. A bounded source's may advance only at the end.
 fn has_event_time(op: &Operator) -> bool {
     let OperatorKind::Source(Source { watermark, connector, .. }) = &op.kind else { return false };
     match watermark {
         Some(watermark) => watermark.progress == Progress::ByRow || !connector.is_bounded(),
-        // Sites say where they are.
+        // Sites send their own watermarks.
         None => matches!(connector, SourceConnector::Bridge(_)),
     }
 }

@@ -1,4 +1,4 @@
-//! Loads of a job in, reason out.
+//! Tests of the stall reason that is derived from a job's loads.
 
 use super::clocks::END_OF_TIME;
 use super::*;
@@ -17,7 +17,7 @@ const TOTALS: u64 = 4;
 /// 2026-01-01 00:00:00.
 const START: u64 = 1_767_225_600_000;
 const SECOND: u64 = 1_000;
-/// Between two checkpoints.
+/// The checkpoint interval.
 const INTERVAL: u64 = 10 * SECOND;
 
 fn table(name: &str, connector: SourceConnector, progress: Option<Progress>) -> OperatorKind {
@@ -41,7 +41,7 @@ fn sites() -> SourceConnector {
     })
 }
 
-/// Two tables into one window, and that into a third table.
+/// Two source tables feed one window, which writes to a third table.
 fn plan(oslo: OperatorKind, bergen: OperatorKind, time: Time) -> Plan {
     let (connector, format, changelog, keys) = (SinkConnector::Blackhole, None, false, vec![]);
     let sink = OperatorKind::Sink(Sink { table: "totals".into(), connector, format, changelog, keys });
@@ -66,7 +66,7 @@ fn factories() -> Plan {
     plan(oslo, bergen, Time::Event { column: 0 })
 }
 
-/// A source whose event time is so many seconds behind the start.
+/// The load of a source whose watermark is `behind` seconds after `START`.
 fn reads(operator: u64, rows_in: u64, behind: Option<u64>) -> SubtaskLoad {
     let watermark_ms = behind.map(|seconds| (START - seconds * SECOND) as i64);
     SubtaskLoad { watermark_ms, ..load(operator).with(Counter::RowsIn, rows_in) }
@@ -81,7 +81,7 @@ fn waits(site: &str, away_since_ms: Option<u64>, behind_ms: u64) -> SubtaskLoad 
     SubtaskLoad { waits_for, ..reads(OSLO, 100, Some(5)) }
 }
 
-/// The reason after these loads have come each second for so long.
+/// The stall reason after these loads have been reported every second for `seconds`.
 fn after(seconds: u64, plan: &Plan, loads: &[SubtaskLoad]) -> Option<String> {
     let sites = BTreeMap::from([("plant-b".to_string(), "table `b`: the disk of `data` is full".to_string())]);
     let loads: Vec<&SubtaskLoad> = loads.iter().collect();
@@ -137,7 +137,7 @@ fn table_that_others_wait_for_is_named_with_the_cause() {
             vec![waits("plant-b", None, 0)],
             "`readings`: site `plant-b`: table `b`: the disk of `data` is full".into(),
         ),
-        // One of them is a little ahead, and will not go on.
+        // One of the tables is slightly ahead, and will not advance.
         (
             0,
             factories(),
@@ -147,14 +147,14 @@ fn table_that_others_wait_for_is_named_with_the_cause() {
             ],
             "`bergen`: site `plant-b` is away since 2025-12-31 23:00:00".into(),
         ),
-        // Its rows come through that one.
+        // The site's rows arrive through its parent site.
         (
             25,
             fleet(),
             vec![waits("plant-b/line-3", None, 0)],
             "`readings`: site `plant-b`: table `b`: the disk of `data` is full".into(),
         ),
-        // Those without rows hold back event time most.
+        // Partitions without rows hold back event time the most.
         (
             25,
             fleet(),
@@ -184,7 +184,7 @@ fn site_that_is_back_has_time_to_send_its_rows() {
 }
 
 #[test]
-fn job_that_is_well_has_no_reason() {
+fn healthy_job_has_no_stall_reason() {
     let bounded = SourceConnector::Nexmark(Nexmark { events: Some(9), ..nexmark() });
     let at_end = |name, progress| table(name, bounded.clone(), Some(progress));
     let history = plan(
@@ -213,7 +213,7 @@ fn job_that_is_well_has_no_reason() {
     }
 }
 
-/// The seconds in which a reason is there, if rows of both tables come in these.
+/// The seconds in which there is a stall reason, given the seconds in which each table has rows.
 fn stands(seconds: u64, oslo: impl Fn(u64) -> bool, bergen: impl Fn(u64) -> bool) -> Vec<u64> {
     let (plan, mut clocks, mut last) = (union(), Clocks::default(), [0, 0]);
     let mut stands = |second: &u64| {
@@ -230,7 +230,7 @@ fn stands(seconds: u64, oslo: impl Fn(u64) -> bool, bergen: impl Fn(u64) -> bool
 }
 
 #[test]
-fn table_that_falls_silent_is_told_within_ten_seconds_until_it_goes_on() {
+fn silent_table_is_reported_within_ten_seconds_until_it_resumes() {
     let outage = |second| !(100..200).contains(&second);
     let told = stands(600, |_| true, outage);
     assert!((105..110).contains(&told[0]), "{told:?}");
@@ -252,7 +252,7 @@ fn table_that_has_caught_up_does_not_wait_for_the_other() {
     let read =
         |operator, at_ms: u64| SubtaskLoad { watermark_ms: Some((START + at_ms) as i64), ..reads(operator, 9, None) };
     for second in 0..600 {
-        // It has the same rows in the end, and a moment more.
+        // The table ends at the same rows, a moment later.
         let bergen_ms = if second < 150 { 0 } else { 100_900 };
         let loads = [read(OSLO, 1_000 * second.min(100)), read(BERGEN, bergen_ms)];
         let (loads, now_ms) = (loads.iter().collect::<Vec<_>>(), START + second * SECOND);
@@ -263,7 +263,7 @@ fn table_that_has_caught_up_does_not_wait_for_the_other() {
 }
 
 #[test]
-fn table_that_always_takes_its_time_is_soon_known_for_it() {
+fn regularly_slow_table_is_soon_no_longer_reported() {
     let told = stands(3_600, |_| true, |second| second % 60 == 0);
     assert!(told.iter().all(|second| *second < 180), "{told:?}");
 }
@@ -281,7 +281,7 @@ fn table_that_catches_up_is_not_waited_for() {
 }
 
 #[test]
-fn worst_obstacle_is_told_once_it_lasts() {
+fn most_severe_stall_is_reported_once_it_lasts() {
     let plan = fleet();
     let meets = |operator, kind, what: &str, since: u64| {
         let obstacle = Some(Obstacle { kind, what: what.into(), since_ms: START + since * SECOND });
@@ -305,7 +305,7 @@ fn worst_obstacle_is_told_once_it_lasts() {
 }
 
 #[test]
-fn slow_checkpoints_of_a_site_are_one_matter_and_sites_are_several() {
+fn slow_checkpoints_share_one_key_per_site() {
     let matter = |site: &str, epoch: u64| {
         let why = format!("checkpoint {epoch} waits for `a` since {}", since(START + epoch * SECOND));
         at_sites(&BTreeMap::from([(site.to_string(), why)])).expect("a reason").matter
@@ -315,7 +315,7 @@ fn slow_checkpoints_of_a_site_are_one_matter_and_sites_are_several() {
 }
 
 #[test]
-fn sites_are_told_by_the_first_of_them() {
+fn stalled_sites_are_reported_by_the_first() {
     let mut sites = BTreeMap::new();
     assert_eq!(at_sites(&sites), None);
     sites.insert("b".to_string(), "no broker".to_string());

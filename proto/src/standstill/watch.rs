@@ -1,41 +1,41 @@
-//! Which standstills a person is told of, and when they are over.
+//! Decides which stalls are reported to users, and when they have ended.
 
 use super::Standstill;
 use std::collections::BTreeMap;
 
-/// A standstill that is over sooner is not told.
+/// Shorter stalls are not reported.
 const TOLD_AFTER_MS: u64 = 5_000;
 
-/// The same matter is told once in this time: a server that comes and goes must not fill the list of events.
+/// The same cause is reported at most once in this period, so that a flapping server does not flood the events.
 const AGAIN_MS: u64 = 600_000;
 
-/// A job that has started again may meet the same obstacle once more within this time.
+/// A restarted job may hit the same stall again within this time.
 const AGAIN_WITHIN_MS: u64 = 5_000;
 
-/// A new leader has found out within this time what keeps a job from its work: sites dial again, tables show how silent they are.
+/// A new leader detects a job's stall reason within this time: sites reconnect, and silent tables become apparent.
 const FOUND_WITHIN_MS: u64 = 90_000;
 
-/// How the end of a standstill is told.
+/// The prefix of the event that reports the end of a stall. `Watch::resumed` looks for it in stored events.
 const GOES_ON: &str = "goes on after ";
 
-/// The standstill of one job.
+/// Tracks one job's stall, and decides when to report its start and end.
 #[derive(Clone, Debug, Default)]
 pub struct Watch {
     now: Option<Standstill>,
-    /// Since when the job stands.
+    /// When the job stalled.
     stands_ms: u64,
-    /// Since when it stands for the present reason. None: that was dealt with.
+    /// When the current reason began. `None` once it has been reported.
     since_ms: Option<u64>,
-    /// What was told of it, as it was told.
+    /// The last message reported for this stall.
     told: Option<String>,
-    /// Until then nobody can say that it is over.
+    /// Until this time, the stall is not considered to have ended.
     unsure_until_ms: u64,
-    /// When each matter was told last.
+    /// When each cause was last reported.
     matters: BTreeMap<String, u64>,
 }
 
 impl Watch {
-    /// Of a job that an earlier leader has watched. `said`: what was told of it last, and when.
+    /// Resumes tracking a job after a leader change, from the last stall event and its time.
     pub fn resumed(said: Option<(&str, u64)>, now_ms: u64) -> Watch {
         let stands = said.filter(|(text, _)| !text.starts_with(GOES_ON));
         let Some((text, at_ms)) = stands else { return Watch::default() };
@@ -43,7 +43,7 @@ impl Watch {
         Watch { told, stands_ms: at_ms, unsure_until_ms, ..Watch::default() }
     }
 
-    /// Takes what keeps the job from its work now, and answers with what is to be told of it.
+    /// Takes the job's current stall reason, and returns the message to report, if any.
     pub fn step(&mut self, found: Option<Standstill>, now_ms: u64) -> Option<String> {
         if found.is_none() && now_ms < self.unsure_until_ms {
             return None;
@@ -63,7 +63,7 @@ impl Watch {
         let (matter, text) = (found.matter.clone(), found.text.clone());
         self.now = Some(found);
         self.matters.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < AGAIN_MS);
-        // One that was told a moment ago waits for its turn: it may last for hours this time.
+        // A recently reported cause is deferred rather than dropped, because it may last for hours this time.
         if self.matters.contains_key(&matter) {
             return None;
         }
@@ -73,7 +73,7 @@ impl Watch {
         Some(text)
     }
 
-    /// The job is to start again, and goes on only when it then does. `failure`: why it does not run.
+    /// Notes that the job will restart; the stall ends only if it then makes progress. `failure` is why it is not running.
     pub fn away(&mut self, failure: Option<Standstill>, now_ms: u64) {
         self.unsure_until_ms = self.unsure_until_ms.max(now_ms + AGAIN_WITHIN_MS);
         if self.now.is_none() && self.told.is_none() {
@@ -82,7 +82,7 @@ impl Watch {
         self.now = failure.or(self.now.take());
     }
 
-    /// The job has ended, or is held.
+    /// Clears the stall, because the job has ended or is suspended.
     pub fn forget(&mut self) {
         (self.now, self.told) = (None, None);
     }
@@ -91,13 +91,13 @@ impl Watch {
         self.now.as_ref()
     }
 
-    /// What was told last of the present standstill.
+    /// The last message reported for the current stall.
     pub fn told(&self) -> Option<&str> {
         self.told.as_deref()
     }
 }
 
-/// `45s`, `3m12s`, `2h5m`.
+/// Formats a duration as `45s`, `3m12s` or `2h5m`.
 fn lasted(ms: u64) -> String {
     let seconds = ms / 1000;
     match seconds {
@@ -112,7 +112,7 @@ mod tests {
     use super::super::Kind;
     use super::*;
 
-    /// What is told in these seconds while this is in the way.
+    /// The messages reported during these seconds while this cause persists.
     fn told(watch: &mut Watch, seconds: std::ops::Range<u64>, about: Option<&str>) -> Vec<String> {
         let found =
             |second| about.map(|about| Standstill::new(Kind::Server, about, format!("{about}, since {second}")));
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn standstill_is_told_with_its_end_when_it_lasts() {
+    fn lasting_stall_is_reported_with_its_end() {
         let mut watch = Watch::default();
         assert_eq!(told(&mut watch, 0..5, Some("a")), [""; 0], "a moment");
         assert_eq!(told(&mut watch, 5..9, None), [""; 0]);
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_and_goes_is_told_every_ten_minutes() {
+    fn flapping_stall_is_reported_every_ten_minutes() {
         let mut watch = Watch::default();
         let minute = |watch: &mut Watch, minute: u64| {
             let (from, to) = (minute * 60, minute * 60 + 30);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn outage_soon_after_another_is_told_if_it_lasts() {
+    fn outage_soon_after_another_is_reported_if_it_lasts() {
         let mut watch = Watch::default();
         assert_eq!(told(&mut watch, 0..30, Some("a")), ["a, since 5"]);
         assert_eq!(told(&mut watch, 30..60, None), ["goes on after 30s"]);
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn new_leader_tells_that_a_standstill_is_over_when_it_can_know() {
+    fn new_leader_reports_the_end_of_a_stall_once_it_can_know() {
         let resumed = |text| Watch::resumed(Some((text, 5_000)), 100_000);
         assert_eq!(told(&mut resumed("a, since 0"), 100..190, None), [""; 0]);
         assert_eq!(told(&mut resumed("a, since 0"), 100..300, None), ["goes on after 3m5s"]);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn job_that_starts_again_goes_on_only_without_its_obstacle() {
+    fn restarted_job_resumes_only_without_its_stall() {
         let mut watch = Watch::default();
         assert_eq!(told(&mut watch, 0..9, Some("a")).len(), 1);
         for start in [9, 40] {

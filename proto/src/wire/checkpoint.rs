@@ -28,7 +28,7 @@ message!(SubtaskState {
 });
 message!(Contents { windows, keys, rows, at_least });
 
-/// As people are shown it.
+/// Converts to the API's message.
 impl From<&Contents> for control::Contents {
     fn from(contents: &Contents) -> control::Contents {
         let Contents { windows, keys, rows, at_least } = *contents;

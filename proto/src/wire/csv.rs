@@ -9,7 +9,7 @@ use crate::connector::{Charset, Csv, CsvReading, DecimalMark, Spelling};
 enumeration!(Charset: Auto, Utf8, Utf16, Utf16Le, Utf16Be, Windows1252);
 enumeration!(DecimalMark: Point, Comma);
 
-// Plans of older versions have no `reading`, and keep their bytes.
+// Plans of older versions have no `reading`, and must keep their encoding.
 message!(Csv {
     on_error, delimiter, quote, escape, null_literal, comments, header, spelling: Spelling { date_order, epoch_unit },
     reading, items,

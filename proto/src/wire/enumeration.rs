@@ -1,5 +1,5 @@
-//! Enums without payload: the same variants on both sides, by stable numbers. 0 means that nothing was given, and is
-//! as little a value as a number that this version does not know.
+//! Conversion of enums without payload, which have the same variants on both sides, identified by stable numbers. 0
+//! means unset, and is rejected like a number that this version does not know.
 
 use super::fault::Fault;
 use std::fmt;
@@ -10,7 +10,7 @@ pub(super) trait Enumeration: Copy + fmt::Debug + 'static {
     fn of_number(number: i32) -> Option<Self>;
 }
 
-/// Both matches are exhaustive: a variant that is on one side only does not compile.
+/// Implements the conversion. Both matches are exhaustive, so a variant that exists on only one side does not compile.
 macro_rules! enumeration {
     ($name:ident: $($variant:ident),+ $(,)?) => {
         impl $crate::wire::enumeration::Enumeration for $name {

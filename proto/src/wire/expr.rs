@@ -1,5 +1,5 @@
-//! Expressions: trees here, postorder lists of nodes on the wire. Decoding runs on a stack of its own, so that no
-//! message can exhaust the thread's.
+//! Converts expression trees to and from postorder lists of nodes. Decoding uses an explicit stack, so that no message
+//! can overflow the thread's stack.
 
 use super::enumeration::{Enumeration, enumeration, known};
 use super::fault::{Fault, chosen, list, narrow, nested, required};
@@ -30,7 +30,7 @@ impl From<&Expr> for wire::Expr {
     }
 }
 
-/// Without the operands, which are nodes of their own, in the order of [`Expr::children`].
+/// Converts one node without its operands, which are separate nodes in the order of [`Expr::children`].
 impl From<&ExprKind> for Kind {
     fn from(kind: &ExprKind) -> Kind {
         match kind {
@@ -84,7 +84,7 @@ struct Tree {
     depth: usize,
 }
 
-/// The tree of `node` over the last of those made before it.
+/// Builds the tree of `node`, taking its operands from the end of `made`.
 fn grow(node: wire::Node, made: &mut Vec<Tree>) -> Result<Tree, Fault> {
     let kinds = "column, literal, cast, unary, binary, case, in_list, like, field, call";
     let kind = chosen(node.kind, "kind", kinds)?;
@@ -165,7 +165,7 @@ impl From<&Scalar> for wire::Scalar {
     }
 }
 
-/// Recursive: prost has refused what nests deeper than the stack allows.
+/// Recursion is safe here: prost has already rejected messages that nest too deeply.
 impl TryFrom<wire::Scalar> for Scalar {
     type Error = Fault;
 

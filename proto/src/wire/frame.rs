@@ -1,11 +1,11 @@
-//! The frame of a message that is stored or handed over as bytes: four letters that say what it is, a version byte,
-//! the protobuf body, and the crc32 of all that, little endian. Protobuf alone would read a message cut off between
-//! two fields as a whole one.
+//! The framing of a message that is stored or passed as bytes: a four-letter magic, a version byte, the protobuf body,
+//! and the little-endian CRC32 of all that. Protobuf alone would not detect a message that is truncated between two
+//! fields.
 
 use prost::Message;
 
 pub(crate) struct Frame {
-    /// For messages: "checkpoint manifest".
+    /// The name used in error messages, such as "checkpoint manifest".
     pub what: &'static str,
     pub magic: &'static str,
     pub version: u8,
@@ -24,7 +24,7 @@ impl Frame {
         bytes
     }
 
-    /// Refuses everything that `seal` has not written in full.
+    /// Verifies and decodes a framed message. Rejects anything but the complete output of `seal`.
     pub fn open<M: Message + Default>(&self, bytes: &[u8]) -> Result<M, String> {
         let Frame { what, magic, version } = self;
         let (content, crc) = bytes

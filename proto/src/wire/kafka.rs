@@ -1,4 +1,4 @@
-//! How Kafka is reached, and what a Kafka source reads.
+//! Conversions of the Kafka client's and source's options.
 
 use super::enumeration::{enumeration, known};
 use super::fault::{Fault, chosen, columns, list, nested, required, template};

@@ -1,4 +1,4 @@
-//! What a Kafka sink writes, and how.
+//! Conversions of the Kafka sink's options.
 
 use super::enumeration::{enumeration, known};
 use super::fault::{nested, required};

@@ -1,4 +1,4 @@
-//! Lookup joins: what is asked, of whom, and what is kept of the answers.
+//! Conversions of lookup joins: keys, connectors and cache options.
 
 use super::enumeration::{enumeration, known};
 use super::fault::{Fault, chosen, list, narrow, nested, required, template};

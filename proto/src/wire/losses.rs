@@ -1,10 +1,10 @@
-//! Rows that reach no result, as places tell each other and people.
+//! Conversions of the counts of lost rows, which sites report to their parents and the API to users.
 
 use super::generated::control::{Losses, SiteJob};
 use crate::counters::{Counter, Counts};
 
 impl Losses {
-    /// From all counters that people are told of.
+    /// Builds the message from all counters that are reported to users.
     pub fn new(counts: &Counts) -> Losses {
         let mut others = counts.only(Counter::is_told);
         let mut losses = Losses::default();
@@ -23,14 +23,14 @@ impl Losses {
         counts
     }
 
-    /// Adds the counters of others, and none of their words.
+    /// Adds the counters of `more`, but not its messages.
     pub fn add(&mut self, more: &Losses) {
         let mut counts = self.counts();
         counts.add(&more.counts());
         *self = Losses { said: std::mem::take(&mut self.said), ..Losses::new(&counts) };
     }
 
-    /// Counters that had a field of their own before there was a table of them. Earlier versions write and read only these.
+    /// Counters that have their own message fields. Older versions write and read only these.
     fn fields(&mut self) -> [(Counter, &mut u64); 4] {
         [
             (Counter::LateRows, &mut self.late_rows),
@@ -42,7 +42,7 @@ impl Losses {
 }
 
 impl SiteJob {
-    /// What the site has lost. Older versions tell of rows that were deleted to make room only with the backlog.
+    /// The site's losses. Older versions report rows deleted to free space only in the backlog.
     pub fn lost(&self) -> Counts {
         let mut counts = self.losses.as_ref().map(Losses::counts).unwrap_or_default();
         let deleted = self.backlog.map_or(0, |backlog| backlog.dropped_rows);

@@ -1,13 +1,13 @@
 //! Conversions between our types and their protobuf messages: both directions from one list of fields.
 //!
 //! `message!(Datagen { rows_per_second, number_of_rows, seed, fields: list });` writes `From<&Datagen>` for the
-//! message `wire::Datagen`, and `TryFrom<wire::Datagen>` for `Datagen`. A field by itself is copied. A word behind a
+//! message `wire::Datagen`, and `TryFrom<wire::Datagen>` for `Datagen`. A field by itself is copied. The word after a
 //! colon is the form in which the field is sent: the `@write` rules below list the forms, and the function of the
 //! same name reads the field, or returns a [`Fault`](super::Fault) with its name. A forgotten field does not compile.
 //!
 //! `message!(Field { name, ty: r#type, nullable } => Field { name, r#type: required, nullable });` is for a message
-//! that has another name or other fields. What stands before the arrow serves as the pattern that takes our value
-//! apart and as the expression that builds it. If the value is no struct, its type follows:
+//! that has another name or other fields. The part before the arrow is both the pattern that destructures our value and
+//! the expression that builds it. If the value is not a struct, its type follows:
 //! `message!((column, key): (usize, String) => Metadata { column: narrow, key });`.
 
 macro_rules! message {
@@ -39,29 +39,29 @@ macro_rules! message {
         }
     };
 
-    // The forms in which a field is sent. By itself: a copy.
+    // The forms in which a field is sent. Without a form, the field is copied.
     (@write $field:ident) => { $field.clone() };
     // `id(JobId)`: the value in a newtype.
     (@write $field:ident id $type:ident) => { $field.0.clone() };
     // `known`: the number of an enum without payload.
     (@write $field:ident known) => { $crate::wire::enumeration::Enumeration::number(*$field) };
-    // `template`: text that may name secrets.
+    // `template`: a string that may reference secrets.
     (@write $field:ident template) => { $field.to_string() };
     // `columns`: positions of columns.
     (@write $field:ident columns) => { $field.iter().map(|column| *column as u64).collect() };
-    // `required`: a message that must be there. `list`: any number of messages.
+    // `required`: a message that must be set. `list`: a repeated message.
     (@write $field:ident required) => { Some($field.into()) };
     (@write $field:ident list) => { $field.iter().map(Into::into).collect() };
     // `oneof`: an enum that `oneof!` converts.
     (@write $field:ident oneof) => { Some($field.into()) };
-    // `optional(known)`: an Option, in any form. `or_default(known)`: the type's default is not sent. A message has the
-    // form `nested` in them.
+    // `optional(known)`: an Option of any form. `or_default(known)`: the type's default is not sent. For a message, use
+    // the form `nested` inside them.
     (@write $field:ident optional $form:ident) => { $field.as_ref().map(|$field| message!(@write $field $form)) };
     (@write $field:ident or_default $form:ident) => {
         (*$field != Default::default()).then(|| message!(@write $field $form))
     };
     (@write $field:ident nested) => { $field.into() };
-    // `narrow`, or a function with a rule of its own: a number that has a smaller type here.
+    // `narrow`, or a custom validation function: a number that has a smaller type in Rust.
     (@write $field:ident $narrow:ident) => { $crate::wire::fault::widen(*$field) };
 
     (@read $message:ident $field:ident) => { $message.$field };
@@ -80,7 +80,7 @@ macro_rules! message {
 }
 pub(super) use message;
 
-/// As `message!`, for a struct that may get fields which its message will never have: see `newer.rs`.
+/// Like `message!`, for a struct that may gain fields that its message will never have; see `newer.rs`.
 macro_rules! frozen {
     ($type:ident { $($field:ident $(: $form:ident $(($of:ident))?)?),+ $(,)? }) => {
         impl From<&$type> for wire::$type {
@@ -107,8 +107,8 @@ macro_rules! frozen {
 }
 pub(super) use frozen;
 
-/// `oneof!(Format in format { json: Json, csv: Csv });` does the same for an enum and a message's `oneof`, which prost
-/// makes an enum too: `wire::format::Kind`. What each variant holds has a message of its own.
+/// `oneof!(Format in format { json: Json, csv: Csv });` converts between an enum and a message's `oneof`, for which
+/// prost generates the enum `wire::format::Kind`. Each variant's payload has its own message.
 macro_rules! oneof {
     ($type:ident in $module:ident { $($field:ident: $variant:ident),+ $(,)? }) => {
         impl From<&$type> for wire::$module::Kind {

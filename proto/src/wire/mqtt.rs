@@ -51,7 +51,7 @@ message!((name, value): (String, String) => MqttProperty { name, value });
 
 fn qos(value: u32, field: &str) -> Result<u8, Fault> {
     if value > 2 {
-        return Err(Fault::new(field, format!("{value} is none; this version knows 0, 1, 2")));
+        return Err(Fault::new(field, format!("{value} is not a QoS level; this version knows 0, 1, 2")));
     }
     narrow(value, field)
 }

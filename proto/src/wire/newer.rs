@@ -1,5 +1,5 @@
-//! Options of connectors that are younger than their protobuf messages. The messages are frozen: stored plans consist of them.
-//! An option that has no field there travels as JSON beside the message. So a new option is a field of its struct, with
+//! Connector options that were added after their protobuf messages were frozen; stored plans depend on those messages.
+//! An option without a field is sent as JSON alongside the message. So a new option needs only a struct field with
 //! `#[serde(default)]`, and the line that parses it.
 
 use super::fault::Fault;
@@ -7,14 +7,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-/// What `value` has and `known`, which was read back from the frozen message, has not. Empty: nothing.
+/// Returns, as JSON, the options of `value` that are missing in `known`, its round trip through the frozen message.
+/// Empty if there are none.
 pub(super) fn beside<T: Serialize>(value: &T, known: Result<T, Fault>) -> String {
     let Ok(known) = known else { return String::new() };
-    let json = |value: &T| serde_json::to_value(value).expect("options are names, texts and numbers");
+    let json = |value: &T| serde_json::to_value(value).expect("options are names, strings and numbers");
     difference(&json(&known), &json(value)).map_or_else(String::new, |newer| newer.to_string())
 }
 
-/// `known` with what came beside it.
+/// Merges the JSON of newer options into the decoded message `known`.
 pub(super) fn with<T: Serialize + DeserializeOwned>(known: T, newer: &str) -> Result<T, Fault> {
     if newer.is_empty() {
         return Ok(known);
@@ -25,7 +26,7 @@ pub(super) fn with<T: Serialize + DeserializeOwned>(known: T, newer: &str) -> Re
     serde_json::from_value(all).map_err(fault)
 }
 
-/// A struct of the fields that its frozen message has; the others have their defaults.
+/// Builds a struct from the fields of its frozen message. Other fields get their defaults.
 pub(super) fn build<T: DeserializeOwned>(fields: Map<String, Value>) -> Result<T, Fault> {
     serde_json::from_value(Value::Object(fields)).map_err(|error| Fault::new("", error.to_string()))
 }
@@ -36,7 +37,7 @@ pub(super) fn put<T: Serialize>(fields: &mut Map<String, Value>, name: &str, val
     Ok(())
 }
 
-/// `value`, which has the type of the field that `_field` names.
+/// Returns `value` unchanged. `_field` only drives type inference.
 pub(super) fn typed<T, F>(_field: fn(&T) -> &F, value: F) -> F {
     value
 }
@@ -86,7 +87,7 @@ mod tests {
         pace: Option<u64>,
     }
 
-    /// As the frozen message knows them.
+    /// Keeps only the options that the frozen message has.
     fn frozen(options: &Options) -> Result<Options, Fault> {
         let mut fields = Map::new();
         put(&mut fields, "server", &Server { host: options.server.host.clone(), retries: None })?;

@@ -1,4 +1,4 @@
-//! What an operator is and does, but for windows (`window.rs`) and connectors (`connector.rs`).
+//! Conversions of operators, except for windows (`window.rs`) and connectors (`connector.rs`).
 
 use super::enumeration::{Enumeration, enumeration, known};
 use super::fault::{Fault, chosen, columns, list, narrow, nested, required};
@@ -164,7 +164,7 @@ message!(Predict { model: required, args: columns });
 message!(Model { name, provider, path, digest, inputs: required, outputs: required, bindings, batch_rows });
 
 impl Model {
-    /// As a submission carries it.
+    /// Encodes the model's description for a submit request.
     pub fn encode(&self) -> Vec<u8> {
         prost::Message::encode_to_vec(&wire::Model::from(self))
     }

@@ -1,8 +1,8 @@
-//! The plan as a whole.
+//! Encodes and decodes a whole plan.
 //!
-//! A reader never runs less than the writer meant. Protobuf would pass over fields that it does not know; here a
-//! plan is accepted only if it reads back to the very bytes that were sent, so a newer coordinator's plan runs on an
-//! older worker exactly if it uses nothing new. The version is for changes of what the old fields mean.
+//! A reader never runs only part of what the writer meant. Protobuf skips unknown fields, so a plan is accepted only if
+//! it re-encodes to the same bytes. A newer coordinator's plan therefore runs on an older worker exactly if it uses
+//! nothing new. The version number is for changes in the meaning of existing fields.
 
 use super::enumeration::{enumeration, known};
 use super::fault::{Fault, chosen, columns, list, narrow, nested, required, widen};
@@ -17,7 +17,7 @@ use crate::plan::{Edge, Exchange, Heir, Output, Plan};
 
 pub(super) const FRAME: Frame = Frame { what: "plan", magic: "EFPL", version: 1 };
 
-/// Plans are a few kilobytes; one with thousands of columns in each of its operators is a few megabytes.
+/// Maximum size of a plan. Most are a few kilobytes; one with thousands of columns per operator is a few megabytes.
 pub const BYTES_MAX: usize = 16 << 20;
 
 impl Plan {
@@ -25,7 +25,7 @@ impl Plan {
         FRAME.seal(&wire::Plan::from(self))
     }
 
-    /// A valid plan, or what is wrong with it.
+    /// Decodes and validates a plan.
     pub fn decode(bytes: &[u8]) -> Result<Plan, Error> {
         if bytes.len() > BYTES_MAX {
             return Err(Error::invalid(format!("a plan of {} bytes; at most {BYTES_MAX} are read", bytes.len())));

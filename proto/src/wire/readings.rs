@@ -1,4 +1,4 @@
-//! Operators for the readings of sensors.
+//! Conversions of the time-series operators.
 
 use super::enumeration::{enumeration, known};
 use super::fault::{columns, list, narrow, nested};

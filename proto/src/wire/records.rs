@@ -1,4 +1,4 @@
-//! Options of the formats of messages.
+//! Conversions of the options of message formats.
 
 use super::enumeration::known;
 use super::fault::{Fault, required, template};

@@ -1,4 +1,4 @@
-//! Reports and orders of the control stream.
+//! Conversions of the control stream's messages between coordinator and worker.
 
 use super::enumeration::{enumeration, known};
 use super::fault::{Fault, chosen, list, nested, required};
@@ -74,7 +74,7 @@ message!(Hello {
 message!(Held { deployment: required, phase: known });
 message!(Load { cpu_millis, resident_bytes, subtasks: list });
 
-/// Counters that had a field of their own before there was a table of them. Earlier versions write and read only these fields.
+/// Counters that have their own message fields. Older versions write and read only these.
 fn fields(load: &mut wire::SubtaskLoad) -> [(Counter, &mut u64); 10] {
     let losses = load.losses.get_or_insert_default();
     [
@@ -151,7 +151,7 @@ message!(WaitsFor { site, away_since_ms, behind_ms });
 message!(Absence { site, since_ms, let_go, joined, late_rows });
 message!(Backlog { rows, bytes, since_ms, limit_bytes, free_bytes, dropped_rows, rows_per_hour, bytes_per_hour });
 
-/// As people are shown it.
+/// Converts to the API's message.
 impl From<&Backlog> for super::generated::control::Backlog {
     fn from(backlog: &Backlog) -> super::generated::control::Backlog {
         let Backlog { rows, bytes, since_ms, limit_bytes, dropped_rows, rows_per_hour, bytes_per_hour, .. } = *backlog;

@@ -12,7 +12,7 @@ enumeration!(Unit: Milli, Micro, Nano);
 message!(Schema { fields: list });
 message!(Field { name, ty: r#type, nullable } => Field { name, r#type: required, nullable });
 
-/// Types without parts.
+/// The types without parameters.
 const PRIMITIVES: [(DataType, wire::Primitive); 13] = [
     (DataType::Null, wire::Primitive::Null),
     (DataType::Boolean, wire::Primitive::Boolean),
@@ -50,7 +50,7 @@ impl From<&DataType> for wire::DataType {
     }
 }
 
-/// Recursive: prost has refused what nests deeper than the stack allows.
+/// Recursion is safe here: prost has already rejected messages that nest too deeply.
 impl TryFrom<wire::DataType> for DataType {
     type Error = Fault;
 

@@ -1,4 +1,4 @@
-//! Options of connectors that speak to Redis, to web services and with each other.
+//! Conversions of the options of the Redis, HTTP and bridge connectors.
 
 use super::enumeration::{enumeration, known};
 use super::fault::{list, narrow, required, template};

@@ -1,5 +1,5 @@
-//! Errors as gRPC statuses, both directions in one place. Our code travels beside gRPC's in the metadata, because two
-//! of ours share one of theirs; what some library on the way made up itself is known by gRPC's code alone.
+//! Converts errors to and from gRPC statuses. Our code is sent in the metadata, because two of our codes map to the
+//! same gRPC code. A status created by a library or proxy has only the gRPC code.
 
 use super::enumeration::Enumeration;
 use crate::error::{Code, Error};
@@ -7,13 +7,14 @@ use std::error::Error as _;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
-/// Where our code is in a status.
+/// The metadata key of our error code.
 pub const CODE_KEY: &str = "ef-code";
 
-/// A status travels in a header, up to three bytes for one of the message's, and clients take 16 KiB of headers.
+/// Maximum message length. A status is sent in a header, percent-encoded with up to three bytes per byte, and clients
+/// accept 16 KiB of headers.
 const MESSAGE_BYTES_MAX: usize = 4096;
 
-/// The code's name in the metadata, and the code for those who know only gRPC.
+/// The code's name in the metadata, and the gRPC code for generic clients.
 fn forms(code: Code) -> (&'static str, tonic::Code) {
     match code {
         Code::Invalid => ("invalid", tonic::Code::InvalidArgument),
@@ -48,11 +49,11 @@ impl From<Error> for Status {
 }
 
 impl Error {
-    /// The error of a call that was answered with `status`, or that was not answered.
+    /// Converts the status of a failed call, whether it came from the server or from the transport.
     pub fn from_status(status: &Status) -> Error {
         let named = status.metadata().get(CODE_KEY).and_then(|name| name.to_str().ok());
         let named = named.and_then(|name| Code::ALL.iter().find(|code| code_name(**code) == name));
-        // The first byte of a text is read as the flag of a message.
+        // gRPC reads the first byte of a plain HTTP response body as a compression flag.
         if named.is_none() && status.message().contains("invalid compression flag") {
             return Error::invalid(
                 "an HTTP server answers at this port; that of a coordinator is the one of its --listen",
@@ -60,7 +61,7 @@ impl Error {
         }
         let code = named.copied().unwrap_or_else(|| foreign(status));
         let mut message = status.message().to_string();
-        // What broke a connection is known to the innermost cause, and the outer ones do not always repeat it.
+        // The innermost cause explains a broken connection, and the outer errors do not always include it.
         let mut source = status.source();
         while let Some(cause) = source {
             let cause_message = cause.to_string();
@@ -73,18 +74,18 @@ impl Error {
     }
 }
 
-/// Of a status that no EdgeFlow made.
+/// The code for a status that EdgeFlow did not create.
 fn foreign(status: &Status) -> Code {
     use tonic::Code as Grpc;
     match status.code() {
-        // A message over the limit is out of range; what is not implemented is of another version.
+        // OutOfRange means that a message exceeds the size limit; Unimplemented means a version mismatch.
         Grpc::InvalidArgument | Grpc::OutOfRange | Grpc::Unimplemented => Code::Invalid,
         Grpc::PermissionDenied | Grpc::Unauthenticated => Code::Denied,
         Grpc::NotFound => Code::NotFound,
         Grpc::FailedPrecondition | Grpc::AlreadyExists | Grpc::Aborted => Code::Conflict,
         Grpc::Unavailable | Grpc::DeadlineExceeded | Grpc::ResourceExhausted | Grpc::Cancelled => Code::Unavailable,
         Grpc::DataLoss => Code::Corrupt,
-        // A status with a cause did not come over the wire: the connection broke here.
+        // A status with a cause was created locally: the connection broke.
         Grpc::Unknown | Grpc::Internal if status.source().is_some() => Code::Unavailable,
         Grpc::Unknown | Grpc::Internal | Grpc::Ok => Code::Internal,
     }
@@ -109,7 +110,7 @@ mod tests {
             let error = Error::new(*code, "line 1\n`job` → was änderte sich?");
             let status = Status::from(&error);
             assert_eq!(Error::from_status(&status), error);
-            // As a header, which is how it travels.
+            // Round-trip through a header, as on the wire.
             let mut headers = tonic::codegen::http::HeaderMap::new();
             status.add_header(&mut headers).expect("fits into a header");
             let arrived = Status::from_header_map(&headers).expect("a status");
@@ -128,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_connection_is_unavailable_and_says_what_broke() {
+    fn broken_connection_is_unavailable_with_its_cause() {
         let refused = std::io::Error::new(std::io::ErrorKind::ConnectionRefused, "nobody listens");
         let error = Error::from_status(&Status::from_error(Box::new(refused)));
         assert_eq!(error.code, Code::Unavailable);
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn message_too_long_for_a_header_is_cut_and_says_so() {
+    fn message_too_long_for_a_header_is_truncated_and_marked() {
         let error = Error::invalid("ä".repeat(MESSAGE_BYTES_MAX));
         let status = Status::from(&error);
         assert!(status.message().len() <= MESSAGE_BYTES_MAX && status.message().ends_with("(cut)"));

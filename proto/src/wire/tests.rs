@@ -1,4 +1,4 @@
-//! What crosses a process arrives as it was sent, or is refused with the field's name.
+//! Tests that messages round-trip, and that invalid ones are rejected with the field's name.
 
 mod generate;
 mod rpc;
@@ -16,7 +16,7 @@ use proptest::prelude::*;
 use prost::Message;
 use std::collections::BTreeSet;
 
-/// Through bytes and back, without the rules that a valid plan keeps.
+/// Encodes and decodes a plan without validating it.
 fn there_and_back(plan: &Plan) -> Result<Plan, Fault> {
     let bytes = wire::Plan::from(plan).encode_to_vec();
     wire::Plan::decode(bytes.as_slice()).expect("prost reads what it wrote").try_into()
@@ -29,7 +29,7 @@ proptest! {
         prop_assert_eq!(there_and_back(&plan), Ok(plan));
     }
 
-    /// With a crc that fits, as if a program had gone wrong and not the wire.
+    /// The CRC is valid, as if the sender had a bug rather than the transport.
     #[test]
     fn a_damaged_plan_is_refused_or_is_another_plan_and_never_panics(seed in any::<u64>()) {
         let mut chance = Generator::new(seed);
@@ -58,7 +58,7 @@ fn damage(bytes: &mut [u8], chance: &mut Generator) {
     }
 }
 
-/// Writes the crc of all but the last four bytes there.
+/// Overwrites the last four bytes with the CRC of the rest.
 fn seal(bytes: &mut [u8]) {
     let end = bytes.len() - 4;
     let crc = crc32fast::hash(&bytes[..end]).to_le_bytes();
@@ -99,8 +99,8 @@ fn every_truncation_and_every_flipped_bit_of_a_plan_is_refused() {
     }
 }
 
-/// Jobs run for months, and coordinators and workers are not updated in one moment. A change here is a change of
-/// what crosses: give new fields new numbers, or raise the version.
+/// Jobs run for months, and coordinators and workers are not upgraded at the same time. A failure here means that the
+/// wire format changed: give new fields new numbers, or raise the version.
 #[test]
 fn the_bytes_of_a_plan_never_change() {
     let bytes = valid::plan().encode();
@@ -130,7 +130,7 @@ fn numbers_of_aggregates_never_change() {
     assert!(numbers.join(", ").starts_with(first), "{numbers:?}");
 }
 
-/// Another name gives operators other ids, and their state is not found.
+/// A renamed variant would change operator ids, so their state would not be found.
 #[test]
 fn names_in_ids_of_operators_never_change() {
     use crate::expr::BinaryOp;
@@ -170,7 +170,7 @@ fn names_in_ids_of_operators_never_change() {
     }
 }
 
-/// The message of the refusal of the valid plan after `change`.
+/// Applies `change` to the valid plan, and returns the decoding error.
 fn refusal(change: impl FnOnce(&mut wire::Plan)) -> String {
     let mut plan = wire::Plan::from(&valid::plan());
     change(&mut plan);
@@ -233,8 +233,8 @@ fn nodes_that_are_no_tree_are_refused() {
 }
 
 #[test]
-fn what_a_newer_version_has_added_is_not_passed_over() {
-    // Field 15 of the plan: a newer coordinator means something by it.
+fn fields_of_a_newer_version_are_not_skipped() {
+    // Field 15 of the plan, which a newer coordinator might use.
     let mut bytes = valid::plan().encode();
     bytes.splice(bytes.len() - 4..bytes.len() - 4, [15 << 3, 1]);
     seal(&mut bytes);
@@ -256,7 +256,7 @@ fn only_valid_plans_are_decoded() {
     assert!(error.message.contains("at most"), "{error}");
 }
 
-/// `IS TRUE` so many times around a column that the tree is `depth` deep.
+/// A column wrapped in enough `IS TRUE`s to make the tree `depth` deep.
 fn deep(depth: usize) -> Expr {
     let leaf = Expr::column(0, DataType::Boolean);
     (1..depth).fold(leaf, |input, _| Expr {
@@ -269,7 +269,7 @@ fn deep(depth: usize) -> Expr {
 fn a_deep_expression_is_refused_here_and_there() {
     assert_eq!(Expr::try_from(wire::Expr::from(&deep(expr::DEPTH_MAX))), Ok(deep(expr::DEPTH_MAX)));
 
-    // Far beyond any stack: only its flat form can be made.
+    // Too deep for any stack, so only its flat form can be built.
     let mut nodes = wire::Expr::from(&deep(2)).nodes;
     let unary = nodes[1].clone();
     nodes.extend(std::iter::repeat_n(unary, 1_000_000));

@@ -1,4 +1,4 @@
-//! Windows, their clock, and the aggregates in them.
+//! Conversions of windows, time attributes and aggregates.
 
 use super::enumeration::{Enumeration, enumeration, known};
 use super::fault::{Fault, chosen, columns, list, narrow, nested, required};

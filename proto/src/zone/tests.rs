@@ -1,4 +1,4 @@
-//! Zones with all kinds of changes, against the clocks of every minute around them.
+//! Tests zones with all kinds of transitions, for every minute around them.
 
 use super::*;
 use crate::connector::parse_instant_ms;
@@ -7,7 +7,7 @@ fn at(text: &str) -> i64 {
     parse_instant_ms(text).expect("a time")
 }
 
-/// A change of the clocks in UTC, and the zone.
+/// Zones with the UTC time of one of their transitions.
 const CHANGES: [(&str, &str); 9] = [
     ("Europe/Oslo", "2025-03-30 01:00:00"),
     ("Europe/Oslo", "2025-10-26 01:00:00"),
@@ -15,16 +15,16 @@ const CHANGES: [(&str, &str); 9] = [
     ("America/Santiago", "2025-09-07 04:00:00"),
     ("America/Havana", "2025-11-02 05:00:00"),
     ("Asia/Beirut", "2022-03-26 22:00:00"),
-    // By half an hour, and with a distance of hours and a half.
+    // A transition of half an hour, and an offset that is not a multiple of an hour.
     ("Australia/Lord_Howe", "2025-04-05 15:00:00"),
     ("Australia/Adelaide", "2025-10-04 16:30:00"),
-    // A day that was left out.
+    // A whole day was skipped.
     ("Pacific/Apia", "2011-12-30 10:00:00"),
     ("Asia/Kathmandu", "1985-12-31 18:30:00"),
 ];
 
 #[test]
-fn zones_have_names_or_distances() {
+fn zones_are_parsed_from_names_or_offsets() {
     let minutes = |count: i64| Ok(Zone::Fixed(count * MINUTE));
     for (name, expected) in [
         ("UTC", minutes(0)),
@@ -47,7 +47,7 @@ fn zones_have_names_or_distances() {
 }
 
 #[test]
-fn walls_and_instants_meet_around_every_change() {
+fn wall_times_and_instants_agree_around_every_transition() {
     for (name, change) in CHANGES {
         let (zone, change) = (Zone::parse(name).expect("a zone"), at(change));
         let mut clock = WallClock::new(zone);
@@ -56,13 +56,13 @@ fn walls_and_instants_meet_around_every_change() {
         assert_ne!(walls[3 * 1440 - 1] + MINUTE, walls[3 * 1440], "{name}: nothing changes there");
         for (i, (instant, wall)) in minutes.iter().zip(&walls).enumerate() {
             assert_eq!(clock.wall_ms(*instant), *wall, "{name}");
-            // The first minute that shows this.
+            // The first minute with this wall time.
             let first = walls.iter().position(|other| other == wall).expect("itself");
             assert_eq!(zone.instant_ms(*wall), minutes[first], "{name}");
             let last = walls.iter().rposition(|other| other == wall).expect("itself");
             assert_eq!(zone.last_instant_ms(*wall), minutes[last], "{name}");
             if i < 2 * 1440 {
-                // `instant` itself is over: what do the clocks show from the next millisecond on?
+                // `instant` itself has passed, so check the wall times from the next millisecond on.
                 let least = walls[i + 1..].iter().copied().min().expect("more").min(*wall + 1);
                 assert_eq!(zone.passed_ms(*instant), least - 1, "{name}, minute {i}");
             }

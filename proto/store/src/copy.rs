@@ -1,8 +1,8 @@
-//! Copies state files from one place to another, in pieces and checked against what the manifest says of them.
+//! Copies state files between locations, in chunks, and verifies them against the manifest.
 //!
-//! Promises: a file that is at its new place is whole, has the right content and, in a directory, survives a power
-//! loss. A copy that was interrupted can be repeated: what is there already is verified instead of copied. Memory is
-//! bounded by what may be under way (`flight`), whatever the files' sizes. Leaves manifests to others.
+//! A file that exists at the destination is complete and correct and, in a directory, survives a power loss. An
+//! interrupted copy can be repeated: existing files are verified instead of copied. Memory is bounded by the in-flight
+//! limit (`flight`), regardless of file sizes. Manifests are not copied here.
 
 use crate::source::Origin;
 use crate::{Created, Result, Root, transfer};
@@ -10,11 +10,11 @@ use ef_proto::checkpoint::{StateFile, path};
 use ef_proto::error::{Code, Error};
 use tokio::task::JoinSet;
 
-/// Files under way at once: enough to keep a link busy with small files.
+/// Files copied concurrently: enough to keep a link busy with small files.
 const PARALLEL_FILES: usize = 4;
 
-/// Copies state files to the same paths below `to`. After an error no further file is begun; those under way are ended
-/// first, so that nothing goes on behind the caller's back.
+/// Copies state files to the same paths under `to`. After an error, starts no more copies and waits for those in
+/// flight, so that none outlives the call.
 pub async fn copy<'a>(from: &Root, to: &Root, files: impl IntoIterator<Item = &'a StateFile>) -> Result<()> {
     let mut copies: JoinSet<Result<()>> = JoinSet::new();
     let mut failed: Option<Error> = None;
@@ -44,7 +44,7 @@ fn finished(copied: Option<std::result::Result<Result<()>, tokio::task::JoinErro
     }
 }
 
-/// What a manifest names is not trusted to stay below its root, nor to mean the same file in every kind of store.
+/// Checks that a path from a manifest stays under its root, and means the same file in every kind of store.
 fn check_path(file: &str) -> Result<()> {
     let plain = |part: &str| {
         !part.is_empty()
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn files_of_every_size_arrive_whole_in_every_kind_of_place_and_again() {
+    async fn files_of_every_size_are_copied_idempotently_between_all_stores() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let from = directory(&scratch, "from");
         let sizes = [0, 1, PART_BYTES, PART_BYTES + 1, 2 * PART_BYTES, 2 * PART_BYTES + 1, 3, 4, 5];
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_content_at_the_new_place_is_kept_and_told() {
+    async fn different_content_at_the_destination_is_kept_and_reported() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let from = memory();
         let given = file(&from, "a", content(3)).await;
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_crash_left_behind_is_not_in_the_way() {
+    async fn leftovers_of_a_crash_do_not_block_a_copy() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let (from, to) = (memory(), directory(&scratch, "to"));
         let given = file(&from, "a", content(3)).await;

@@ -1,10 +1,10 @@
-//! A store's error in one line for a person: without XML, and without the queries of URLs, which may be signed.
+//! Formats a store's error as one readable line, without XML and without URL queries, which may contain signatures.
 
 use std::error::Error;
 
 pub fn describe(error: &object_store::Error) -> String {
     let mut text = error.to_string();
-    // The cause that a person can do something about (`Connection refused`) is the innermost one.
+    // The actionable cause (`Connection refused`) is the innermost one.
     let mut cause = error.source();
     while let Some(source) = cause.and_then(Error::source) {
         cause = Some(source);
@@ -15,7 +15,7 @@ pub fn describe(error: &object_store::Error) -> String {
     without_queries(&readable(&text))
 }
 
-/// Replaces a body in XML by its code and message.
+/// Replaces an XML response body with its code and message.
 fn readable(text: &str) -> String {
     let Some(start) = text.find("<?xml").or_else(|| text.find("<Error")) else { return one_line(text) };
     let element = |name: &str| {
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answer_in_xml_is_told_by_its_code_and_message() {
+    fn xml_response_is_reduced_to_code_and_message() {
         let body = "<?xml version=\"1.0\"?>\n<Error><Code>NoSuchBucket</Code><Message>There is none</Message>\
                     <StringToSign>AWS4 x</StringToSign></Error>";
         let error = object_store::Error::Generic { store: "S3", source: format!("404 Not Found: {body}").into() };
@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn signature_in_a_url_is_not_told() {
+    fn signature_in_a_url_is_removed() {
         let source = "PUT https://a.blob.core.windows.net/c/x?sv=1&sig=hidden failed".into();
         let told = describe(&object_store::Error::Generic { store: "Azure", source });
         assert!(told.contains("https://a.blob.core.windows.net/c/x failed") && !told.contains("hidden"), "{told}");

@@ -1,9 +1,9 @@
-//! How many files and connections a process may have open at a time.
+//! The process's limit on open file descriptors.
 
 use std::io;
 
-/// Raises the limit to the highest that the system allows, and returns that. systemd and most shells start programs with 1024,
-/// for those that cannot deal with more; each site takes one or two at its cloud, and each file of a state one more.
+/// Raises the limit to the maximum that the system allows, and returns it. systemd and most shells default to 1024, but
+/// a cloud needs one or two descriptors per site, and one per state file.
 #[allow(clippy::unnecessary_cast, reason = "the limit has 32 bits on some systems")]
 pub fn raise_descriptors() -> io::Result<u64> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
@@ -29,7 +29,7 @@ mod tests {
     fn limit_is_raised_to_the_highest() {
         let highest = raise_descriptors().expect("allowed");
         let lower = libc::rlimit { rlim_cur: highest as libc::rlim_t - 1, rlim_max: highest as libc::rlim_t };
-        // SAFETY: reads the structure. One file less disturbs no other test.
+        // SAFETY: reads the structure. A limit that is lower by one disturbs no other test.
         assert_eq!(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &lower) }, 0);
         assert_eq!(raise_descriptors().expect("allowed"), highest);
     }

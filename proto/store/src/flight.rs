@@ -1,8 +1,8 @@
-//! Bytes on their way to and from object stores: one bound for the whole process.
+//! A process-wide limit on the bytes in flight to and from object stores.
 //!
-//! All pieces share one link. If too many are under way on a slow one, none arrives in good time, and each takes memory
-//! until it does. So the bound begins at one piece, grows while pieces are quick, and is halved by a slow one. Who comes
-//! first has room first. Small objects take none: a manifest does not wait behind state files.
+//! All chunks share one link. If too many are in flight on a slow link, none completes in time, and each uses memory
+//! until it does. So the limit starts at one chunk, grows while chunks are fast, and is halved by a slow one. Waiters
+//! are served in FIFO order. Small objects are exempt, so a manifest does not wait for state files.
 
 use crate::PART_BYTES;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,16 +10,16 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The most there ever is under way, a single larger piece excepted.
+/// Upper bound of the limit. Only a single larger chunk may exceed it.
 const BYTES_MAX: usize = 8 * PART_BYTES;
-/// Less than this is not counted.
+/// Smaller transfers are exempt from the limit.
 const SMALL_BYTES: usize = 256 << 10;
 
-/// A piece that took less lets one more go with the next ones; one that took longer was one of too many.
+/// A chunk faster than `QUICK` raises the limit by its size; one slower than `SLOW` halves it.
 const QUICK: Duration = Duration::from_secs(2);
 const SLOW: Duration = Duration::from_secs(10);
 
-/// The rule, without a clock.
+/// The congestion window: the current limit and the bytes in flight. It has no clock.
 struct Window {
     bytes_max: usize,
     under_way: usize,
@@ -30,7 +30,7 @@ impl Window {
         Window { bytes_max: PART_BYTES, under_way: 0 }
     }
 
-    /// Whether a piece may set out; it is under way then. One always may.
+    /// Admits a chunk if it fits, and counts it as in flight. A chunk is always admitted if no other is in flight.
     fn depart(&mut self, bytes: usize) -> bool {
         let room = self.under_way == 0 || self.under_way + bytes <= self.bytes_max;
         if room {
@@ -50,7 +50,7 @@ impl Window {
 }
 
 static WINDOW: Mutex<Window> = Mutex::new(Window::new());
-/// Held by the one who is next.
+/// Held by the first waiter in the queue.
 static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 static ARRIVED: Notify = Notify::const_new();
 
@@ -58,20 +58,20 @@ fn window() -> MutexGuard<'static, Window> {
     WINDOW.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Room for one piece, until it is dropped. Whoever has one must not wait for another.
+/// A permit to transfer one chunk, released on drop. A holder must not wait for a second permit.
 pub struct Room {
     bytes: usize,
     since: Instant,
 }
 
-/// Waits for room.
+/// Waits for a permit to transfer `bytes`.
 pub async fn room(bytes: usize) -> Room {
     if bytes < SMALL_BYTES {
         return Room { bytes: 0, since: Instant::now() };
     }
     let _turn = TURN.lock().await;
     while !window().depart(bytes) {
-        // Remembers an arrival since the last look: only one waits here.
+        // `Notify` stores a wake-up since the last check, which suffices because there is only one waiter.
         ARRIVED.notified().await;
     }
     Room { bytes, since: Instant::now() }
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_waits_gets_room_when_another_has_arrived() {
+    async fn waiter_gets_a_permit_when_another_is_released() {
         let (mut rooms, mut most) = (tokio::task::JoinSet::new(), 0);
         for _ in 0..50 {
             rooms.spawn(async {

@@ -1,8 +1,8 @@
-//! Where a job's checkpoints lie, opened in one way by coordinator and worker: a directory, or a prefix in S3, Google
-//! Cloud Storage or Azure (feature `remote-stores`).
+//! The store of a job's checkpoints, which coordinator and worker open in the same way: a directory, or a prefix in S3,
+//! Google Cloud Storage or Azure (feature `remote-stores`).
 //!
-//! Objects are only ever created, never overwritten. A put whose answer was lost is settled by reading the object
-//! again: whose content is there says who created it. Nothing here decides what is written or deleted.
+//! Objects are only created, never overwritten. If a put's response is lost, the object is read back, and its content
+//! shows which writer created it. Callers decide what is written or deleted.
 
 mod copy;
 mod describe;
@@ -50,45 +50,45 @@ use trouble::Trouble;
 
 type Result<T> = std::result::Result<T, Error>;
 
-/// What is under way in one request: on a slow link little is to be sent again after a break. An object larger than two
-/// of these goes up in parts of this size. S3 takes 10,000 parts and none below 5 MiB.
+/// Bytes per request, small enough that little is sent again after a failure on a slow link. Objects larger than two
+/// parts use a multipart upload. S3 allows 10,000 parts of at least 5 MiB.
 const PART_BYTES: usize = 5 << 20;
 
-/// How often a put is begun anew after its outcome was unknown and nothing was found. Each attempt has the client's
-/// own retries and time-outs.
+/// Maximum attempts of a put whose outcome was unknown and whose object was not found. Each attempt has the client's
+/// own retries and timeouts.
 const ATTEMPTS: usize = 3;
 
-/// What a person is let wait at the start.
+/// The timeout at startup, while a user is waiting.
 #[cfg(feature = "remote-stores")]
 const BRIEF: Duration = Duration::from_secs(5);
 
-/// Between two puts of one object where the store says that another one is under way.
+/// Backoff between two puts of an object while the store reports that another put is in progress.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// A place in a store.
+/// A handle to a directory, or to a prefix in an object store.
 #[derive(Clone)]
 pub struct Root {
     pub store: Arc<dyn ObjectStore>,
-    /// Everything lies below it.
+    /// The prefix of all paths.
     pub prefix: ObjectPath,
-    /// The same place in the file system, if that is what the store is.
+    /// The root's path in the file system, if the store is a local directory.
     pub local: Option<PathBuf>,
-    /// A directory is a thing of its own here, and stays when its last object has gone.
+    /// The store has real directories, which remain after their last object is deleted.
     pub keeps_directories: bool,
-    /// The directory goes with this process, so what is created in it is not synced.
+    /// The directory is deleted when this process ends, so its files are not synced.
     pub is_temporary: bool,
-    /// How long a put waits for another one of the same object.
+    /// How long a put waits for a concurrent put of the same object.
     retry_timeout: Duration,
     trouble: Trouble,
 }
 
-/// How long to try before giving up.
+/// How long to retry requests to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Patience {
-    /// A person waits: a few seconds.
+    /// A few seconds, because a user is waiting.
     Brief,
-    /// As long as the options say.
+    /// The timeouts that the options set.
     Full,
 }
 
@@ -102,16 +102,16 @@ impl Patience {
     }
 }
 
-/// What became of a create-only put.
+/// The outcome of a create-only put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Created {
     /// The object has the content that was put.
     Ours,
-    /// It existed with another content, and has it still.
+    /// The object already existed with different content, which is unchanged.
     Theirs,
 }
 
-// Clients of object stores hold credentials; what they would show of them is not ours to control.
+// Omit the client from Debug: it holds credentials, and we do not control what it prints.
 impl fmt::Debug for Root {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Root").field("prefix", &self.prefix).field("local", &self.local).finish_non_exhaustive()
@@ -132,12 +132,12 @@ impl Root {
         }
     }
 
-    /// The same place in the file system.
+    /// Sets the root's path in the file system.
     pub fn beside(self, local: PathBuf) -> Root {
         Root { local: Some(local), ..self }
     }
 
-    /// Opens a place without looking at it. A directory is created.
+    /// Opens a location without checking it. Creates a missing directory.
     pub fn open(location: &Location, options: &Options, patience: Patience) -> Result<Root> {
         match location {
             Location::Memory => Ok(Root::new(Arc::new(InMemory::new()), ObjectPath::default())),
@@ -155,7 +155,7 @@ impl Root {
             Location::Remote(remote) => {
                 let trouble = Trouble::default();
                 let root = Root::new(remote::client(remote, options, patience, &trouble)?, remote.prefix.clone());
-                // With a hierarchical namespace; without one there are no directories to be found.
+                // Azure has real directories with a hierarchical namespace; without one, listings simply find none.
                 let keeps_directories = remote.cloud == location::Cloud::Azure;
                 Ok(Root { keeps_directories, retry_timeout: patience.retry_timeout(options), trouble, ..root })
             }
@@ -167,9 +167,9 @@ impl Root {
         }
     }
 
-    /// Opens a place and makes sure that checkpoints are safe there: that it can be written, read and deleted, that it says
-    /// of a missing object that it is missing, and that it keeps the create-only condition, without which two processes
-    /// could write one checkpoint. `nonce` is this process's own.
+    /// Opens a location and checks that it is safe for checkpoints: objects can be written, read and deleted, missing
+    /// objects are reported as missing, and create-only puts are enforced, without which two processes could write the
+    /// same checkpoint. `nonce` is unique to this process.
     pub async fn open_checked(location: &Location, options: &Options, nonce: u64) -> Result<Root> {
         Root::open(location, options, Patience::Brief)?
             .probe(nonce)
@@ -189,53 +189,54 @@ impl Root {
             Err(object_store::Error::AlreadyExists { .. }) if found? == "first" => self.probe_missing(&name).await,
             Err(e @ object_store::Error::NotImplemented { .. }) => Err(unavailable("cannot create objects", &e)),
             Ok(_) | Err(object_store::Error::AlreadyExists { .. }) => Err(Error::invalid(
-                "it overwrites objects although told to create them (it ignores `If-None-Match: *`), so that two \
-                 processes could write one checkpoint; a store with conditional puts is expected",
+                "it overwrites objects despite a create-only put (it ignores `If-None-Match: *`), so that \
+                 two processes could write one checkpoint; a store with conditional puts is expected",
             )),
             Err(e) => Err(unavailable("cannot tell whether it keeps conditional puts", &e)),
         }
     }
 
-    /// Reads a missing object: S3 and others answer "forbidden" to a key that may not list objects.
+    /// Reads a missing object. S3 and others answer "forbidden" if the access key may not list objects.
     async fn probe_missing(&self, name: &str) -> Result<()> {
         match self.store.head(&self.object(&format!("{name}-missing"))).await {
             Ok(_) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(object_store::Error::PermissionDenied { .. }) => Err(Error::invalid(
-                "it says of an object that does not exist that it is forbidden (403); the permission to list the bucket \
-                 is missing (S3: `s3:ListBucket`, not bound to a prefix; Google: `storage.objects.list`)",
+                "it reports an object that does not exist as forbidden (403); the permission to list the \
+                 bucket is missing (S3: `s3:ListBucket`, not bound to a prefix; Google: \
+                 `storage.objects.list`)",
             )),
             Err(e) => Err(unavailable("cannot look for an object", &e)),
         }
     }
 
-    /// Why the store does not do what it is asked for; it is asked again.
+    /// The store's last transient error, while the request is being retried.
     pub fn trouble(&self) -> Option<String> {
         self.trouble.now()
     }
 
-    /// A place further down.
+    /// Returns the root of a subdirectory.
     pub fn below(&self, path: &str) -> Root {
         let local = self.local.as_ref().map(|local| local.join(path));
         Root { prefix: self.object(path), local, ..self.clone() }
     }
 
-    /// The object of a path below this place; the place itself for an empty one.
+    /// The object path of a path relative to this root; the root itself for an empty path.
     pub fn object(&self, path: &str) -> ObjectPath {
         path.split('/').filter(|part| !part.is_empty()).fold(self.prefix.clone(), |object, part| object.join(part))
     }
 
-    /// The directory that was opened, if that is what the store is: this place is `prefix` below it.
+    /// The directory that was opened, if the store is local. This root is at `prefix` under it.
     fn top(&self) -> Option<&Path> {
         self.local.as_deref()?.ancestors().nth(self.prefix.parts().count())
     }
 
-    /// A path below this place as a person knows it.
+    /// Formats a path relative to this root for display.
     pub fn show(&self, path: &str) -> String {
         self.local.as_ref().map_or(self.object(path).to_string(), |local| local.join(path).display().to_string())
     }
 
-    /// Create-only put; an object that has its name is whole, also after a power loss. Objects that go up in parts must
-    /// have names that nobody else uses: not every store has a condition for those.
+    /// Create-only put. Once the object exists it is complete, even after a power loss. Multipart objects must have
+    /// unique names, because not every store supports conditional multipart uploads.
     pub async fn create(&self, path: &str, bytes: Bytes) -> Result<Created> {
         if let Some(top) = self.top().map(Path::to_owned) {
             let target = top.join(self.object(path).as_ref());
@@ -256,7 +257,7 @@ impl Root {
         transfer::put_in_parts(Origin::Held(bytes), self, &file).await
     }
 
-    /// In one request, with its condition. What is there settles a put whose answer was lost.
+    /// Puts an object in a single conditional request. If the response is lost, reads the object back to determine the outcome.
     async fn put_whole(&self, path: &str, bytes: Bytes) -> Result<Created> {
         let object = self.object(path);
         let failed = |e| unavailable(&format!("cannot write `{object}`"), &e);
@@ -272,7 +273,7 @@ impl Root {
             match found.await {
                 Ok(found) if found == bytes => return Ok(Created::Ours),
                 Ok(_) => return Ok(Created::Theirs),
-                // The store still works on another put of this object, maybe on one that was given up here.
+                // The store is still processing another put of this object, possibly one that we aborted.
                 Err(object_store::Error::NotFound { .. }) if is_conflict => match pauses.next() {
                     Some(pause) => tokio::time::sleep(pause).await,
                     None => return Err(failed(error)),
@@ -292,7 +293,7 @@ impl Root {
         }
     }
 
-    /// A whole object; [`Code::NotFound`] if it does not exist.
+    /// Reads a whole object. Fails with [`Code::NotFound`] if it does not exist.
     pub async fn read(&self, path: &str) -> Result<Bytes> {
         let object = self.object(path);
         let failed = |e| match e {
@@ -302,7 +303,7 @@ impl Root {
         self.store.get(&object).await.map_err(failed)?.bytes().await.map_err(failed)
     }
 
-    /// Deletes an object, or what [`Root::half_written`] gave; it may be gone already.
+    /// Deletes an object, or a file returned by [`Root::half_written`]. Succeeds if it does not exist.
     pub async fn delete(&self, path: &str) -> Result<()> {
         let object = self.object(path);
         if let Some(local) = self.local.as_ref().filter(|_| is_half_written(path)) {
@@ -319,7 +320,7 @@ impl Root {
         }
     }
 
-    /// Paths of all objects in `directory`, itself included.
+    /// Lists all objects in `directory` recursively. The paths include `directory`.
     pub async fn names(&self, directory: &str) -> Result<Vec<String>> {
         let below = self.object(directory);
         let cut = self.prefix.as_ref().len() + usize::from(!self.prefix.as_ref().is_empty());
@@ -327,8 +328,8 @@ impl Root {
         objects.try_collect().await.map_err(|e| unavailable(&format!("cannot list `{below}`"), &e))
     }
 
-    /// Paths of what puts that were killed have left in `directory`, itself included. Only a directory keeps such, and it is no
-    /// object: [`Root::names`] does not show it. A put that is under way has one, too.
+    /// Lists the partial files that killed puts left in `directory`; the paths include `directory`. Only local stores
+    /// have them, and [`Root::names`] does not list them. A put in progress has one too.
     pub async fn half_written(&self, directory: &str) -> Result<Vec<String>> {
         let Some(local) = self.local.clone() else { return Ok(Vec::new()) };
         let folder = local.join(directory);
@@ -347,13 +348,13 @@ impl Root {
         walked.map_err(|e| Error::new(Code::Unavailable, format!("cannot list `{directory}`: {e}")))
     }
 
-    /// Names of the directories in `directory` that have nothing in them and do not go by themselves, sorted. To be deleted
-    /// like objects. In a file system whoever deletes the last file sees to that.
+    /// The sorted names of empty subdirectories of `directory` that the store does not remove itself. They are deleted
+    /// like objects. In a file system, the code that deletes the last file removes them.
     pub async fn empty_directories(&self, directory: &str) -> Result<Vec<String>> {
         if !self.keeps_directories {
             return Ok(Vec::new());
         }
-        // First the directories: what is put meanwhile is then seen to be there.
+        // List the directories first, so that one that gets an object meanwhile is not taken for empty.
         let mut empty = self.directories(directory).await?;
         let used = self.names(directory).await?;
         let used: HashSet<&str> =
@@ -362,7 +363,7 @@ impl Root {
         Ok(empty)
     }
 
-    /// Names of what looks like a directory in `directory`, sorted.
+    /// The sorted names of the subdirectories (common prefixes) of `directory`.
     pub async fn directories(&self, directory: &str) -> Result<Vec<String>> {
         let below = self.object(directory);
         let listed = self.store.list_with_delimiter(Some(&below)).await;
@@ -374,13 +375,13 @@ impl Root {
     }
 }
 
-/// Files are written as `name#1` and then get their name; in names of objects `#` is escaped.
+/// Files are written as `name#1` before they get their final name. In object names, `#` is escaped.
 fn is_half_written(path: &str) -> bool {
     let number = path.rsplit_once('#').map(|(_, number)| number);
     number.is_some_and(|number| !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
-/// All files below; what is deleted meanwhile is passed over.
+/// Visits all files under `folder`, skipping those that are deleted meanwhile.
 fn walk(folder: &Path, found: &mut impl FnMut(&Path)) -> io::Result<()> {
     let entries = match std::fs::read_dir(folder) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -398,7 +399,7 @@ fn walk(folder: &Path, found: &mut impl FnMut(&Path)) -> io::Result<()> {
     Ok(())
 }
 
-/// Creates a directory and those above it, so that a power loss does not take them away again.
+/// Creates a directory and its parents, and syncs them so that they survive a power loss.
 pub fn create_directory(directory: &Path) -> io::Result<()> {
     let missing: Vec<&Path> =
         directory.ancestors().take_while(|path| !path.as_os_str().is_empty() && !path.exists()).collect();
@@ -413,7 +414,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-/// They double, and last no longer than `limit` together.
+/// Exponential backoff delays whose sum is at most `limit`.
 fn pauses(limit: Duration) -> impl Iterator<Item = Duration> {
     let mut waited = Duration::ZERO;
     let doubling = std::iter::successors(Some(PAUSE_MIN), |pause| Some((*pause * 2).min(PAUSE_MAX)));

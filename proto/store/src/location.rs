@@ -1,17 +1,17 @@
-//! Parses where checkpoints lie: the one place that knows the URLs. Pure; opens nothing.
+//! Parses the location of checkpoints. This is the only module that knows the URL schemes. No I/O.
 
 use ef_proto::error::Error;
 use object_store::path::Path as ObjectPath;
 use std::fmt;
 use std::path::PathBuf;
 
-/// What is accepted, for error messages.
+/// The accepted locations, for error messages.
 const ACCEPTED: &str = "a directory, `file:///absolute/path`, `s3://bucket/prefix`, `gs://bucket/prefix`, \
      `az://container/prefix` or `abfs://container@account.dfs.core.windows.net/prefix` is accepted";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Location {
-    /// Gone with the process: for tests.
+    /// An in-memory store, for tests.
     Memory,
     Directory(PathBuf),
     Remote(Remote),
@@ -28,7 +28,7 @@ pub struct Remote {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cloud {
-    /// Amazon S3 and what speaks its protocol.
+    /// Amazon S3 and compatible stores.
     S3,
     Google,
     Azure,
@@ -54,7 +54,7 @@ impl Location {
             _ => return Err(Error::invalid(format!("the state store `{scheme}://` is not known; {ACCEPTED}"))),
         };
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-        // What stands there may be a key or a signature: it is not repeated.
+        // A query or user may contain a key or signature, so the error does not echo it.
         let user = bucket.split_once('@').map(|(user, _)| user);
         if rest.contains(['?', '#']) || user.is_some_and(|user| user.contains(':') || cloud != Cloud::Azure) {
             return Err(Error::invalid(format!(
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directories_and_buckets_are_told_apart() {
+    fn directories_and_buckets_are_distinguished() {
         for (text, shown) in [
             ("state", "state"),
             ("./a/b", "./a/b"),
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_place_is_refused_with_what_would_be() {
+    fn invalid_location_is_refused_with_the_accepted_forms() {
         for text in ["", "file://relative", "s3:///x", "ftp://x/y", "s3://bucket/a/../b", "s3://bucket//x//y"] {
             let error = Location::parse(text).expect_err(text);
             assert_eq!(error.code, ef_proto::error::Code::Invalid, "{error}");

@@ -1,20 +1,20 @@
-//! A directory is used by one process at a time.
+//! A lock file, which lets only one process use a directory at a time.
 
 use std::fs::{File, TryLockError};
 use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-/// A starting process tries for its lock so many times, with this pause between.
+/// Number of attempts, and the pause between them, with which a starting process tries to get its lock.
 const TRIES: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Held until it is dropped, or the process is gone.
+/// An exclusive file lock, held until it is dropped or the process exits.
 #[derive(Debug)]
 pub struct Lock(File);
 
 impl Lock {
-    /// By a file that is made if need be, and stays. None: somebody holds it.
+    /// Locks the file, which is created if needed and never deleted. Returns `None` if it is already locked.
     pub fn take(path: &Path) -> io::Result<Option<Lock>> {
         let file = File::options().create(true).truncate(false).write(true).open(path)?;
         match file.try_lock() {
@@ -24,8 +24,8 @@ impl Lock {
         }
     }
 
-    /// As [`Lock::take`], for a process that starts, and waits up to two seconds. Its killed predecessor may have left a child
-    /// between fork and exec, which holds the lock until then.
+    /// Like [`Lock::take`], but waits up to two seconds. A killed predecessor may have left a child process between
+    /// fork and exec, which holds the lock until the exec.
     pub fn take_at_start(path: &Path) -> io::Result<Option<Lock>> {
         for _ in 1..TRIES {
             if let Some(lock) = Lock::take(path)? {
@@ -38,7 +38,7 @@ impl Lock {
 }
 
 impl Drop for Lock {
-    /// Closing the file is not enough: a process that is being started has a copy of it until its program begins.
+    /// Unlocks explicitly. Closing the file is not enough: a forked child has a copy of the descriptor until it calls exec.
     fn drop(&mut self) {
         let _ = self.0.unlock();
     }
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_holds_it_and_a_copy_of_the_file_does_not_keep_it() {
+    fn lock_is_exclusive_and_released_despite_a_cloned_file() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("lock");
         let first = Lock::take(&path).expect("it may be written").expect("nobody holds it");

@@ -1,5 +1,5 @@
-//! How an object store is reached: the `state.store.*` options. Credentials are named, never written: a value is
-//! `env:NAME` or `file:PATH`, and is read only when a client is made.
+//! The `state.store.*` options for connecting to an object store. Credentials are given only by reference, as
+//! `env:NAME` or `file:PATH`, and are read when a client is created.
 
 use ef_proto::connector::parse_duration_ms;
 use ef_proto::error::{Code, Error};
@@ -18,10 +18,10 @@ pub const RETRY_TIMEOUT: &str = "state.store.retry-timeout";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Instead of the cloud's own address.
+    /// Overrides the cloud's default endpoint.
     pub endpoint: Option<String>,
     pub region: Option<String>,
-    /// Lets an `http://` endpoint be used that is not on this machine.
+    /// Allows an `http://` endpoint that is not on this machine.
     pub allow_http: bool,
     /// Azure's storage account, where the URL does not name it.
     pub account: Option<String>,
@@ -29,9 +29,9 @@ pub struct Options {
     pub access_key: Option<Reference>,
     /// S3's secret access key, Azure's account key, or Google's service account in JSON.
     pub secret_key: Option<Reference>,
-    /// Time limit of a request, to which its bytes add their own time; also between two parts of an answer.
+    /// Timeout of a request, extended in proportion to its size. Also the timeout between two chunks of a response.
     pub request_timeout: Duration,
-    /// For so long a request is tried again.
+    /// How long a request is retried.
     pub retry_timeout: Duration,
 }
 
@@ -51,7 +51,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// From a job's SET options; those that are not ours are passed over.
+    /// Parses the `state.store.*` options of a job, and ignores all others.
     pub fn parse(config: &BTreeMap<String, String>) -> Result<Options, Error> {
         let default = Options::default();
         let text = |key: &str| config.get(key).map(|value| value.trim().to_string());
@@ -78,7 +78,7 @@ impl Options {
     }
 }
 
-/// Where a secret is to be found.
+/// The environment variable or file that holds a secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reference {
     Environment(String),
@@ -86,7 +86,7 @@ pub enum Reference {
 }
 
 impl Reference {
-    /// The value is not repeated in the error: it may be the secret itself.
+    /// Parses a reference. The error does not echo the value, which may be the secret itself.
     pub fn parse(key: &str, text: &str) -> Result<Reference, Error> {
         match text.split_once(':') {
             Some(("env", name)) if !name.is_empty() => Ok(Reference::Environment(name.into())),
@@ -97,7 +97,7 @@ impl Reference {
         }
     }
 
-    /// The secret.
+    /// Reads the secret.
     pub fn read(&self) -> Result<String, Error> {
         let value = match self {
             Reference::Environment(name) => std::env::var(name)

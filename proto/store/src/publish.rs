@@ -1,26 +1,27 @@
-//! Files in a directory that get their name only when their content is on the disk: after a power loss a name that is
-//! there means a whole file.
+//! Creates files atomically: a file gets its name only once its content is on disk, so after a power loss an existing
+//! name means a complete file.
 //!
-//! The order: the content under a name of its own (`name#1`), fsync, a link to the name, which never overwrites, fsync of
-//! the directories. A crash may leave a `name#1` behind; [`Root::half_written`](crate::Root::half_written) lists those.
+//! The steps: write to a temporary name (`name#1`), fsync, hard-link to the final name, which never overwrites, and
+//! fsync the directories. A crash may leave a `name#1` behind; [`Root::half_written`](crate::Root::half_written) lists
+//! those.
 
 use crate::{Created, create_directory};
 use std::fs::File;
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-/// The steps whose order and success decide what a power loss leaves.
+/// The file system operations whose order and success determine what survives a power loss.
 pub trait Disk {
-    /// Writes a file or a directory to the disk. After an error the kernel takes its pages for clean: only another file
-    /// with the same content can still be synced.
+    /// Syncs a file or a directory. After an error the kernel marks its pages clean, so only a new file with the same
+    /// content can still be synced.
     fn sync(&self, file: &File, path: &Path) -> io::Result<()>;
-    /// Gives a file a second name; fails where there is one already.
+    /// Creates a hard link. Fails if `to` exists.
     fn link(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Gives a file another name, whatever had it.
+    /// Renames a file, replacing `to` if it exists.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 }
 
-/// The machine's own.
+/// The real file system, with fsync.
 pub struct Machine;
 
 impl Disk for Machine {
@@ -37,7 +38,7 @@ impl Disk for Machine {
     }
 }
 
-/// A temporary directory, which nobody reads after a power loss.
+/// Skips fsync. For temporary directories, which are never read after a power loss.
 pub struct Temporary;
 
 impl Disk for Temporary {
@@ -54,7 +55,7 @@ impl Disk for Temporary {
     }
 }
 
-/// Creates `target` with this content, unless it has another one already. `top`: the highest directory that may be new.
+/// Creates `target` with this content, unless it exists with different content. `top` is the highest directory that may be new.
 pub fn create(disk: &impl Disk, target: &Path, top: &Path, content: &[u8]) -> io::Result<Created> {
     let mut part = Part::create(target)?;
     part.file.write_all(content)?;
@@ -65,7 +66,7 @@ pub fn create(disk: &impl Disk, target: &Path, top: &Path, content: &[u8]) -> io
             if std::fs::read(target)? != content {
                 return Ok(Created::Theirs);
             }
-            // Its writer may have failed to sync it, and another fsync of the same file would not report that.
+            // Replace the existing file: its writer's fsync may have failed, and a second fsync of it would not report that.
             disk.rename(&part.path, target)?;
         }
         Err(e) => return Err(e),
@@ -75,7 +76,7 @@ pub fn create(disk: &impl Disk, target: &Path, top: &Path, content: &[u8]) -> io
     Ok(Created::Ours)
 }
 
-/// A file under a name of its own, removed unless it is published.
+/// A file under a temporary name, which is removed unless it is published.
 pub struct Part {
     pub file: File,
     path: PathBuf,
@@ -98,7 +99,7 @@ impl Part {
         unreachable!("numbers do not end")
     }
 
-    /// [`ErrorKind::AlreadyExists`]: `target` is another file, and stays.
+    /// Gives the file its final name. Fails with [`ErrorKind::AlreadyExists`] if `target` exists, leaving it unchanged.
     pub fn publish(self, disk: &impl Disk, target: &Path, top: &Path) -> io::Result<()> {
         disk.sync(&self.file, &self.path)?;
         disk.link(&self.path, target)?;
@@ -109,13 +110,13 @@ impl Part {
 
 impl Drop for Part {
     fn drop(&mut self) {
-        // One that cannot be removed is garbage, no more.
+        // A file that cannot be removed is only garbage.
         let _ = std::fs::remove_file(&self.path);
     }
 }
 
-/// Syncs the directories above a file up to `top`, the deepest first. All of them, because one that is there already may
-/// be of a process that was killed before it synced what is above it.
+/// Syncs a file's ancestor directories up to `top`, deepest first. Existing ones are included, because their creator
+/// may have been killed before it synced their parents.
 pub fn sync_directories(disk: &impl Disk, file: &Path, top: &Path) -> io::Result<()> {
     let directories = file.ancestors().skip(1).take_while(|directory| directory.starts_with(top));
     directories.into_iter().try_for_each(|directory| disk.sync(&File::open(directory)?, directory))
@@ -127,7 +128,7 @@ mod tests {
     use std::cell::{Cell, RefCell};
     use std::os::unix::fs::MetadataExt;
 
-    /// Does what the machine does, notes it, and fails at the step with this number.
+    /// Performs and records each operation, and fails at step `fails_at`.
     struct Noted<'a> {
         top: &'a Path,
         steps: RefCell<Vec<String>>,
@@ -204,7 +205,7 @@ mod tests {
         create(&disk, &target, scratch.path(), b"whole").expect_err("the directory's sync fails");
         let inode = || std::fs::metadata(&target).expect("it has its name").ino();
         let first = inode();
-        // Keeps the inode's number from being given out again.
+        // Prevents the inode number from being reused.
         let _open = File::open(&target).expect("readable");
         disk.steps();
         disk.fails_at.set(None);

@@ -1,5 +1,5 @@
-//! Clients of S3, Google Cloud Storage and Azure: the environment variables of each cloud's own tools, then the job's
-//! options over them; time-outs and retries with an end.
+//! Creates clients for S3, Google Cloud Storage and Azure. They read each cloud's standard environment variables,
+//! overridden by the job's options, and have bounded timeouts and retries.
 
 mod patience;
 mod single;
@@ -20,10 +20,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use url::{Host, Url};
 
-/// What one try to connect may take.
+/// Timeout of one connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// `trouble` hears what the store answers.
+/// Creates the client. It records the store's transient errors in `trouble`.
 pub fn client(
     remote: &Remote,
     options: &Options,
@@ -86,7 +86,7 @@ pub fn client(
     }
 }
 
-/// S3's two keys, if they are given by reference; one without the other is a mistake.
+/// Reads S3's access key and secret key, if they are configured. Setting only one is an error.
 fn key_pair(options: &Options) -> Result<Option<(String, String)>, Error> {
     match (&options.access_key, &options.secret_key) {
         (Some(access), Some(secret)) => Ok(Some((access.read()?, secret.read()?))),
@@ -102,7 +102,7 @@ fn key_pair(options: &Options) -> Result<Option<(String, String)>, Error> {
 
 fn retry(options: &Options, patience: Patience) -> RetryConfig {
     let retry_timeout = patience.retry_timeout(options);
-    // The time is the bound. The pauses double from 100 ms to 15 s, so the count is only a second fence.
+    // The timeout is the real limit. Backoff doubles from 100 ms to 15 s, so the count is only a safeguard.
     RetryConfig { max_retries: 100, retry_timeout, ..RetryConfig::default() }
 }
 
@@ -115,13 +115,13 @@ fn request_timeout(options: &Options, patience: Patience) -> Duration {
 
 fn client_options(endpoint: Option<&str>, options: &Options) -> Result<ClientOptions, Error> {
     Ok(ClientOptions::new()
-        // `patience` bounds the time of a request by what it carries.
+        // The HTTP connector sets each request's timeout by its size instead.
         .with_timeout_disabled()
         .with_connect_timeout(CONNECT_TIMEOUT.min(options.request_timeout))
         .with_allow_http(plain_http(endpoint, options)?))
 }
 
-/// Whether the endpoint is reached without TLS. Only on this machine, or where the options say so: state is data.
+/// Whether the endpoint uses plain HTTP. State is user data, so this is allowed only on loopback or if the options permit it.
 fn plain_http(endpoint: Option<&str>, options: &Options) -> Result<bool, Error> {
     let Some(endpoint) = endpoint else { return Ok(false) };
     let key = options::ENDPOINT;

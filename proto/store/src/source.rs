@@ -1,6 +1,5 @@
-//! The content of a state file, read in pieces and checked against what its manifest says: it turns out damaged before
-//! its last piece is handed out. Each piece is a request of its own, so that retries begin anew with every piece that
-//! has come.
+//! Reads a state file in chunks and verifies it against its manifest. Corruption is detected before the last chunk is
+//! returned. Each chunk is a separate request with its own retries.
 
 use crate::{PART_BYTES, Result, Root, blocking, unavailable};
 use bytes::{Bytes, BytesMut};
@@ -13,12 +12,12 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-/// Where the content is.
+/// Where a state file's content is read from.
 #[derive(Clone)]
 pub enum Origin {
-    /// In the object of the file's path.
+    /// The object at the file's path in this store.
     Object(Root),
-    /// In a file of this machine.
+    /// A local file.
     File(PathBuf),
     Held(Bytes),
 }
@@ -30,7 +29,7 @@ pub struct Source {
     crc: crc32fast::Hasher,
 }
 
-/// The size of an object, and a piece of it.
+/// Returns an object's size and one range of it.
 async fn get(root: &Root, object: &ObjectPath, range: Range<u64>) -> object_store::Result<(u64, Bytes)> {
     if range.is_empty() {
         return Ok((root.store.head(object).await?.size, Bytes::new()));
@@ -44,12 +43,12 @@ impl Source {
         Source { origin, file: file.clone(), read: 0, crc: crc32fast::Hasher::new() }
     }
 
-    /// How many bytes the next piece has; 0 behind the last one.
+    /// The size of the next chunk; 0 after the last one.
     pub fn next_bytes(&self) -> usize {
         (self.file.bytes - self.read).min(PART_BYTES as u64) as usize
     }
 
-    /// None at the end, which an empty file is at once.
+    /// Reads the next chunk. Returns `None` at the end, and immediately for an empty file.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         let end = self.read + self.next_bytes() as u64;
         if self.read == end {
@@ -68,7 +67,7 @@ impl Source {
         Ok(Some(piece))
     }
 
-    /// All that is left.
+    /// Reads all remaining content.
     pub async fn rest(&mut self) -> Result<Bytes> {
         let Some(first) = self.next().await? else { return Ok(Bytes::new()) };
         if self.next_bytes() == 0 {
@@ -101,7 +100,7 @@ impl Source {
         let (size, piece) = match get(root, &object, range).await {
             Ok(read) => read,
             Err(error) => match root.store.head(&object).await {
-                // A range behind the end of an object is refused, by each store in its own way.
+                // Each store rejects a range beyond the object's end with a different error.
                 Ok(found) if found.size != self.file.bytes => (found.size, Bytes::new()),
                 _ => return Err(self.unreadable(root, &error)),
             },

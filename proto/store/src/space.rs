@@ -1,4 +1,4 @@
-//! How large a disk is, what is free on it, and what a directory takes.
+//! Disk capacity, free space, and the disk usage of a directory.
 
 use super::walk;
 use std::ffi::CString;
@@ -7,22 +7,22 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// Of the disk that a directory is on.
+/// Total and free bytes of the disk that a directory is on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Space {
     pub total: u64,
-    /// What anybody may take.
+    /// Bytes available to unprivileged users.
     pub free: u64,
 }
 
-/// None where it cannot be read.
+/// Returns the size and free space of the directory's disk, or `None` if they cannot be read.
 pub fn space(directory: &Path) -> Option<Space> {
     let disk = status(directory)?;
     let blocks = |count: u64| count.saturating_mul(block_bytes(&disk));
     Some(Space { total: blocks(disk.f_blocks), free: blocks(disk.f_bavail) })
 }
 
-/// Bytes that a write of this process finds: root also has what the file system keeps for it.
+/// Bytes that this process can write. For root, that includes the file system's reserved blocks.
 pub fn writable(directory: &Path) -> Option<u64> {
     let disk = status(directory)?;
     // SAFETY: geteuid has no conditions.
@@ -43,15 +43,15 @@ fn status(directory: &Path) -> Option<libc::statvfs64> {
         let mut disk: libc::statvfs64 = std::mem::zeroed();
         (libc::statvfs64(path.as_ptr(), &mut disk), disk)
     };
-    // Some file systems do not tell how large they are.
+    // Some file systems do not report their size.
     (result == 0 && disk.f_blocks > 0).then_some(disk)
 }
 
-/// Bytes on the disk of all files below `directory`; 0 if there is none. What is deleted meanwhile is passed over.
+/// Disk usage of all files under `directory`; 0 if it does not exist. Files deleted meanwhile are skipped.
 pub fn taken(directory: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     walk(directory, &mut |file| {
-        // A file with several names counts once.
+        // A file with several hard links counts once.
         let of = file.symlink_metadata().map(|file| file.blocks() * 512 / file.nlink().max(1));
         bytes += of.unwrap_or(0);
     })?;

@@ -1,15 +1,14 @@
-//! Files and directories that survive a power loss.
+//! Syncs files and directories, so that they survive a power loss.
 
 use std::fs::File;
 use std::io;
 use std::path::Path;
 
-/// What a file system answers that has no way to sync a directory, such as one shared by a virtual machine's host: EBADF and
+/// The errors of a file system that cannot sync directories, such as a virtual machine's shared folder: EBADF and
 /// EINVAL, which have these numbers on every Unix.
 const CANNOT: [i32; 2] = [9, 22];
 
-/// Writes a file or a directory to the disk. A directory that cannot be synced counts as synced: its file system has no more to
-/// offer. Every other failure is an error.
+/// Syncs a file or a directory. Succeeds if the file system does not support syncing directories; any other failure is an error.
 pub fn sync(file: &File) -> io::Result<()> {
     file.sync_all().or_else(|error| {
         let cannot = error.raw_os_error().is_some_and(|number| CANNOT.contains(&number));
@@ -17,9 +16,9 @@ pub fn sync(file: &File) -> io::Result<()> {
     })
 }
 
-/// Makes the names of files that were made, renamed or deleted in it survive a power loss.
+/// Syncs a directory, so that files created, renamed or deleted in it stay so after a power loss.
 pub fn sync_directory(directory: &Path) -> io::Result<()> {
-    // What `Path::parent` says of a plain name.
+    // `Path::parent` returns an empty path for a bare file name.
     let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
     sync(&File::open(directory)?)
 }

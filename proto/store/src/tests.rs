@@ -1,4 +1,4 @@
-//! Puts that go wrong, stores that cannot be relied on, large objects, and names in every kind of place.
+//! Tests of failing puts, unreliable stores, large objects, and listings in every kind of store.
 
 use super::*;
 use async_trait::async_trait;
@@ -11,25 +11,25 @@ use object_store::{
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-/// What happens to the next put.
+/// The fault to inject into the next put.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     LoseRequest,
     LoseAnswer,
-    /// Another put of the object is under way: S3 answers 409, and the client takes that for an object that is there.
+    /// Another put of the object is in progress: S3 answers 409, which the client reports as an existing object.
     Conflict,
 }
 
-/// A store in memory whose puts go wrong as told.
+/// An in-memory store with injected put failures.
 #[derive(Debug, Default)]
 struct Faulty {
     inner: InMemory,
     faults: Mutex<Vec<Fault>>,
-    /// Like some that speak S3's protocol.
+    /// Ignores conditional puts, like some S3-compatible stores.
     ignores_conditions: bool,
-    /// As for a key that may not list.
+    /// Answers 403 for missing objects, as for an access key without list permission.
     missing_is_forbidden: bool,
-    /// Has directories, as Azure with a hierarchical namespace: empty objects, which listings do not show as such.
+    /// Has directories, like Azure with a hierarchical namespace: empty objects that listings do not show as objects.
     keeps_directories: bool,
 }
 
@@ -116,7 +116,7 @@ impl ObjectStore for Faulty {
     }
 }
 
-/// An upload whose completion is answered like a repeated one: S3 says `NoSuchUpload` of one that it has completed.
+/// An upload whose completion fails like a retried one: S3 returns `NoSuchUpload` for an upload that it has already completed.
 #[derive(Debug)]
 struct Forgotten(Box<dyn MultipartUpload>, Option<Fault>);
 
@@ -227,7 +227,7 @@ async fn key_that_may_not_list_is_refused_at_the_start() {
 }
 
 #[tokio::test]
-async fn what_killed_puts_have_left_is_no_object_and_can_be_found_and_deleted() {
+async fn partial_files_of_killed_puts_can_be_listed_and_deleted() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let root = Root::open(&Location::Directory(scratch.path().into()), &Options::default(), Patience::Full);
     let root = root.expect("usable").below("jobs/a");
@@ -248,7 +248,7 @@ async fn what_killed_puts_have_left_is_no_object_and_can_be_found_and_deleted() 
 }
 
 #[tokio::test]
-async fn names_are_below_the_place_wherever_it_is() {
+async fn names_are_relative_to_the_root_in_every_store() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let local = Location::parse(scratch.path().to_str().expect("utf-8")).expect("a directory");
     for location in [Location::Memory, local] {

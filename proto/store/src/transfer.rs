@@ -1,7 +1,8 @@
-//! Moves the content of one state file: create-only into a store or a directory, and out of one.
+//! Transfers one state file: a create-only upload to a store or directory, or a download from one.
 //!
-//! Up to two pieces go in one request, more in parts. Not every store has a condition for parts, so their objects must
-//! have names that nobody else uses. When a request has failed, what is there decides: its answer may have been lost.
+//! Up to two chunks are sent in one request, larger files as a multipart upload. Not every store supports conditional
+//! multipart uploads, so those objects must have unique names. After a failed request the object is read back, because
+//! only the response may have been lost.
 
 use crate::publish::{self, Machine, Part};
 use crate::source::{Origin, Source};
@@ -14,7 +15,7 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use tokio::task::{JoinError, JoinSet};
 
-/// Creates the object of a state file from a file of this machine that has its content.
+/// Uploads a local file as the object of a state file.
 pub async fn send(from: &Path, to: &Root, file: &StateFile) -> Result<Created> {
     put(Origin::File(from.into()), to, file).await
 }
@@ -27,7 +28,7 @@ pub async fn fetch(from: &Root, file: &StateFile, into: &Path) -> Result<()> {
     write(Source::new(Origin::Object(from.clone()), file), out, failed).await.map(drop)
 }
 
-/// Whether the object of a state file is there, and has its content.
+/// Checks whether a state file's object exists, and whether it has the expected content.
 pub async fn find(root: &Root, file: &StateFile) -> Result<Option<Created>> {
     if !root.exists(&file.path).await? {
         return Ok(None);
@@ -65,7 +66,7 @@ async fn put_in_directory(source: Source, to: &Root, file: &StateFile, top: Path
     let part = write(source, part, failed).await?;
     match blocking(move || part.publish(&Machine, &target, &top)).await {
         Ok(()) => Ok(Created::Ours),
-        // Another copy was quicker.
+        // A concurrent copy finished first.
         Err(e) if e.kind() == ErrorKind::AlreadyExists => {
             let found = find(to, file).await?;
             found.ok_or_else(|| failed(std::io::Error::other("it was created and deleted meanwhile")))
@@ -107,7 +108,7 @@ pub async fn put_in_parts(origin: Origin, to: &Root, file: &StateFile) -> Result
             Err(Failed::Source(error)) => return Err(error),
             Err(Failed::Put(error)) => error,
         };
-        // An upload that was completed is not known any more: that is what its repeated completion is told.
+        // The store forgets a completed upload, so a retried completion fails with "not found".
         let may_be_there = matches!(error, object_store::Error::Generic { .. } | object_store::Error::NotFound { .. });
         match if may_be_there { find(to, file).await } else { Ok(None) } {
             Ok(Some(found)) => return Ok(found),
@@ -146,7 +147,7 @@ async fn upload(mut source: Source, to: &Root, file: &StateFile) -> std::result:
     let uploaded = uploaded.await;
     if uploaded.is_err() {
         parts.shutdown().await;
-        // Parts that stay behind are invisible; a lifecycle rule of the bucket removes them.
+        // Leftover parts are invisible; a lifecycle rule of the bucket removes them.
         let _ = upload.abort().await;
     }
     uploaded
@@ -157,7 +158,7 @@ fn arrived(part: std::result::Result<object_store::Result<()>, JoinError>) -> st
     part.map_err(ended)?.map_err(Failed::Put)
 }
 
-/// Syncs once more what was found in a directory: whoever wrote it may have been killed before.
+/// Syncs an existing file in a local store again, because its writer may have been killed before it synced.
 pub async fn make_durable(root: &Root, path: &str) -> Result<()> {
     let Some(top) = root.top().map(Path::to_owned) else { return Ok(()) };
     let target = top.join(root.object(path).as_ref());

@@ -1,14 +1,13 @@
-//! What a store has answered last, for people who ask why a checkpoint takes so long: its client tries again and again, and
-//! says nothing meanwhile.
+//! Records a store's last transient error, to explain slow checkpoints. The client retries without reporting anything.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Clones share it.
+/// A store's last transient error, shared by all clones.
 #[derive(Clone, Debug, Default)]
 pub struct Trouble(Arc<Mutex<Option<String>>>);
 
 impl Trouble {
-    /// None: the store has done what it was asked for, or has said why it does not.
+    /// Records the outcome of a request. `None`: it succeeded, or failed with a final response.
     #[cfg_attr(not(feature = "remote-stores"), allow(dead_code, reason = "directories answer at once"))]
     pub fn hear(&self, why: Option<String>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = why;

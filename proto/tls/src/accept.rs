@@ -1,5 +1,5 @@
-//! Accepts connections for a server. With TLS, handshakes run beside each other, and the server gets a connection when its
-//! handshake has ended well: one that stands still holds up no other.
+//! Accepts connections for a server. TLS handshakes run concurrently, and the server gets a connection only after a
+//! successful handshake, so a stalled handshake blocks no other.
 
 use crate::{Current, Protocol, Stream};
 use std::io;
@@ -13,16 +13,16 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::TcpIncoming;
 
-/// For a handshake.
+/// Timeout of a handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// Handshakes under way at a time; more connections wait in the kernel's queue.
+/// Maximum concurrent handshakes. Further connections wait in the kernel's queue.
 const HANDSHAKES_MAX: usize = 256;
-/// Connections that are ready and not taken yet.
+/// Maximum established connections that the server has not yet accepted.
 const READY: usize = 16;
 
 pub type Accepted = ReceiverStream<io::Result<Stream>>;
 
-/// Accepts until the result is dropped. Without `tls` connections are passed on as they are.
+/// Accepts connections until the returned stream is dropped. Without `tls` they are passed on unchanged.
 pub fn accept(incoming: TcpIncoming, tls: Option<(Current, Protocol)>) -> Accepted {
     let (ready, accepted) = mpsc::channel(READY);
     tokio::spawn(run(incoming, tls, ready));
@@ -39,7 +39,7 @@ async fn run(mut incoming: TcpIncoming, tls: Option<(Current, Protocol)>, ready:
         };
         let tcp = match taken {
             Some(Ok(tcp)) => tcp,
-            // The server knows which errors pass.
+            // Forward the error: the server decides whether it is transient.
             Some(Err(error)) => {
                 let _ = ready.send(Err(error)).await;
                 continue;
@@ -66,7 +66,7 @@ async fn shake(acceptor: TlsAcceptor, tcp: TcpStream, ready: mpsc::Sender<io::Re
     refused(from, &reason);
 }
 
-/// Port scanners come by the thousand on a public address, so this is no warning.
+/// Logs a failed handshake at debug level, because port scanners cause thousands on a public address.
 fn refused(from: Option<SocketAddr>, reason: &str) {
     let from = from.map_or_else(|| "an unknown address".into(), |address| address.to_string());
     tracing::debug!(from, reason, "a connection was refused: the TLS handshake failed");

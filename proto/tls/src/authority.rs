@@ -1,9 +1,9 @@
-//! The cluster's own certificate authority. It lives in the coordinator and signs certificates of members.
+//! The cluster's own certificate authority, which runs in the coordinator and signs the members' certificates.
 //!
-//! Its root is replaced without a moment at which somebody is not known: the new root signs from then on, and the old one
-//! vouches for it by a second certificate, which travels with every certificate. So a member that knows only the old root
-//! trusts those that the new one has signed, and learns of the new root when it renews its own. When all have, nobody trusts
-//! the old root any more; it still vouches for the new one, to those who have been away.
+//! Its root is rotated without locking any member out: the new root signs from then on, and the old root cross-signs it
+//! in a certificate that is included in every chain. So a member that knows only the old root trusts certificates of
+//! the new one, and learns the new root when it renews its own certificate. Once all have renewed, the old root is no
+//! longer trusted, but its cross-signature remains for members that have been offline.
 
 use crate::{Fingerprint, Identity, Key, fingerprint};
 use ef_proto::error::{Code, Error};
@@ -18,24 +18,25 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use time::OffsetDateTime;
 
-/// A member may miss all but one of so many replacements. Rustls follows no longer chains.
+/// Maximum number of retained roots; a member may miss one fewer rotations than this. Rustls does not follow longer chains.
 const ROOTS_MAX: usize = 6;
 const ROOT_LIFE: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
-/// The beginning of 2026. A root that was made by a clock without a battery, in 1970, lives as long as others.
+/// The start of 2026. A root's lifetime counts from no earlier than this, in case it is created by a clock that was
+/// reset to 1970.
 const EARLIEST_MS: u64 = 1_767_225_600_000;
-/// Clocks of members may go wrong by this much.
+/// Tolerated clock skew of members.
 const CLOCKS_DIFFER: Duration = Duration::from_secs(3600);
 /// RFC 5280 asks for a positive number of 20 bytes at most, and browsers for 64 random bits.
 const SERIAL_BYTES: usize = 16;
-/// A point of P-256, not compressed.
+/// Length of an uncompressed P-256 point.
 pub(crate) const PUBLIC_KEY_BYTES: usize = 65;
 
-/// Stored with its keys, in a file that only its owner may read.
+/// The cluster's certificate authority. It is stored with its keys, in a file that only its owner may read.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Authority {
     /// The cluster's id.
     pub cluster: String,
-    /// The last one signs. Those before it vouch for their next ones.
+    /// The last root signs. Each earlier root has cross-signed its successor.
     roots: Vec<Root>,
 }
 
@@ -45,14 +46,14 @@ struct Root {
     made_at_ms: u64,
     key: String,
     certificate: String,
-    /// The same key and name, signed by the root before.
+    /// The cross-signed certificate: the same key and name, signed by the previous root.
     vouched: Option<String>,
-    /// Members no longer trust it.
+    /// Members no longer trust this root.
     #[serde(default)]
     dropped: bool,
 }
 
-/// A certificate, with all that leads from it to a root, in PEM.
+/// An issued certificate with its chain up to a root, in PEM.
 pub struct Issued {
     pub certificate: String,
     pub expires_at_ms: u64,
@@ -68,18 +69,18 @@ impl Authority {
         self.roots.last().expect("an authority has a root")
     }
 
-    /// The root that signs.
+    /// The fingerprint of the signing root.
     pub fn root(&self) -> Result<Fingerprint, Error> {
         self.signing().print()
     }
 
-    /// The root that is to be dropped.
+    /// The fingerprint of the root that is being replaced, if any.
     pub fn old_root(&self) -> Result<Option<Fingerprint>, Error> {
         let old = self.roots.iter().rev().nth(1).filter(|root| !root.dropped);
         old.map(Root::print).transpose()
     }
 
-    /// The root that the next replacement forgets: members that know no newer one will be shut out.
+    /// The root that the next rotation discards. Members that know no newer root will be locked out.
     pub fn oldest_root(&self) -> Result<Option<Fingerprint>, Error> {
         let oldest = self.roots.first().filter(|_| self.roots.len() == ROOTS_MAX);
         oldest.map(Root::print).transpose()
@@ -90,14 +91,14 @@ impl Authority {
         self.roots.iter().filter(|root| !root.dropped).map(|root| root.certificate.as_str()).collect()
     }
 
-    /// The time that certificates are issued at: a clock that shows one before the signing root was made is wrong.
+    /// The issue time for certificates: the clock, but no earlier than the signing root's creation, since such a clock is wrong.
     pub fn time_ms(&self, clock_ms: u64) -> u64 {
         clock_ms.max(self.signing().made_at_ms)
     }
 
-    /// A certificate for the owner of `public_key`. Only its owner can use it, so nothing else of it is checked. `hosts` are
-    /// names and addresses by which browsers and other foreign clients reach it. It ends `life` after now, and never before
-    /// the root was made.
+    /// Issues a certificate for `public_key`. Only the key's owner can use it, so no proof of possession is needed.
+    /// `hosts` are the names and addresses that browsers and other external clients connect to. The certificate expires
+    /// `life` after now, or after the root's creation if that is later.
     pub fn issue(
         &self,
         identity: &Identity,
@@ -119,8 +120,8 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(serial()?);
         let expires_at_ms = self.time_ms(now_ms) + life.as_millis() as u64;
-        // Not from now on: a board whose clock stood still knows no later time than that of its own certificate. The clock may
-        // have been ahead when the root was made.
+        // Backdate to the root's creation: a device whose clock stopped knows no later time than that of its own
+        // certificate. Use `now` if it is earlier, because the clock may have been ahead when the root was created.
         let begins_at_ms = self.signing().made_at_ms.min(now_ms);
         (params.not_before, params.not_after) = (earlier(begins_at_ms), time(expires_at_ms));
         let leaf = params.signed_by(&Point(public_key), &self.signing().issuer(&self.cluster)?).map_err(failed)?;
@@ -131,7 +132,7 @@ impl Authority {
         Ok(Issued { certificate, expires_at_ms })
     }
 
-    /// From now on a new root signs.
+    /// Starts a root rotation: a new root signs from now on.
     pub fn begin_replacement(&mut self, now_ms: u64) -> Result<(), Error> {
         if self.old_root()?.is_some() {
             return Err(Error::new(Code::Conflict, "the root is being replaced already"));
@@ -146,8 +147,8 @@ impl Authority {
         Ok(())
     }
 
-    /// The old root is no longer trusted: a certificate that it signed is refused. Its key is erased, for it has signed all
-    /// that it ever will.
+    /// Ends a root rotation: certificates signed by the old root are rejected from now on. Its key is erased, because
+    /// it will never sign again.
     pub fn end_replacement(&mut self) {
         let old = self.roots.len() - 1;
         for root in &mut self.roots[..old] {
@@ -172,7 +173,7 @@ impl Root {
         Ok(Root { number, made_at_ms: now_ms, key, certificate, vouched, dropped: false })
     }
 
-    /// The same at each call: an issuer is made of them and of the key.
+    /// A root's certificate parameters. They must be deterministic, because the issuer is rebuilt from them and the key.
     fn params(cluster: &str, number: u32, made_at_ms: u64) -> CertificateParams {
         let mut params = CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
@@ -196,21 +197,21 @@ impl Root {
     }
 }
 
-/// The same key may get many certificates, of which each needs a number of its own.
+/// A random serial number. One key may get many certificates, and each needs its own number.
 fn serial() -> Result<SerialNumber, Error> {
     let mut bytes = [0; SERIAL_BYTES];
     let failed = |_| Error::new(Code::Internal, "the system gives no random numbers");
     SystemRandom::new().fill(&mut bytes).map_err(failed)?;
-    // Positive, and as long as the others.
+    // Make the number positive and of fixed length.
     bytes[0] = bytes[0] & 0x7f | 0x40;
     Ok(SerialNumber::from_slice(&bytes))
 }
 
-/// Whether a member's public key has the form that certificates are made for.
+/// Checks that a member's public key is an uncompressed P-256 point.
 pub fn check_public_key(key: &[u8]) -> Result<(), Error> {
     match key {
         [4, ..] if key.len() == PUBLIC_KEY_BYTES => Ok(()),
-        _ => Err(Error::invalid("the public key is no point of the curve P-256, not compressed")),
+        _ => Err(Error::invalid("the public key is not an uncompressed point of the curve P-256")),
     }
 }
 

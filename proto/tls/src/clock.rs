@@ -1,11 +1,11 @@
-//! What a wrong clock does to a connection, in words that say what to do: certificates are valid between two times.
+//! Turns certificate validity errors into messages that point to a wrong clock.
 
 use rustls::CertificateError;
 use rustls::pki_types::UnixTime;
 use std::io;
 use time::OffsetDateTime;
 
-/// The error of a handshake. `host`: the one that was dialled, whose certificate was looked at.
+/// Adds both times to a handshake error about validity. `host` is the server whose certificate was checked.
 pub fn explain(error: io::Error, host: &str) -> io::Error {
     let cause = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     let Some(rustls::Error::InvalidCertificate(fault)) = cause else { return error };

@@ -1,5 +1,5 @@
-//! What a process proves itself with, and what it checks others by: a certificate, its key, and roots. As text (PEM), the
-//! form in which they travel and are stored.
+//! A process's TLS credentials: a certificate, its key, and the trusted roots. They are held as PEM, the form in which
+//! they are sent and stored.
 
 use crate::Fingerprint;
 use ef_proto::error::{Code, Error};
@@ -12,20 +12,20 @@ use std::io::Write;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-/// Shows itself without its key.
+/// A certificate, its key and the trusted roots. Debug output omits the key.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credentials {
-    /// The certificate, followed by those between it and each root. Empty: the process proves nothing.
+    /// The certificate, followed by the intermediates up to each root. Empty: the process does not authenticate.
     pub certificate: String,
     pub key: String,
     pub roots: String,
-    /// Milliseconds since the epoch. No clock of this process is believed that shows an earlier time. 0: not known.
+    /// Milliseconds since 1970. A local clock that shows an earlier time is ignored. 0: unknown.
     #[serde(default)]
     pub issued_at_ms: u64,
     /// 0: not known.
     #[serde(default)]
     pub expires_at_ms: u64,
-    /// Servers are known by the host name that is dialled, as certificates from outside have it, and not by their role.
+    /// Servers are verified by host name, as with externally issued certificates, rather than by their role.
     #[serde(default)]
     pub by_host: bool,
 }
@@ -37,7 +37,7 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// From files that something else writes: cert-manager, Vault, a person.
+    /// Loads externally managed files, written by cert-manager, Vault or a user.
     pub fn from_files(certificate: &Path, key: &Path, roots: &Path) -> Result<Credentials, Error> {
         let read = |path: &Path| {
             let failed = |e| Error::invalid(format!("cannot read {}: {e}", path.display()));
@@ -47,7 +47,7 @@ impl Credentials {
         Ok(Credentials { certificate, key, roots, by_host: true, ..Credentials::default() })
     }
 
-    /// When half of the certificate's life is over.
+    /// When to renew: after half of the certificate's lifetime.
     pub fn renew_at_ms(&self) -> u64 {
         self.issued_at_ms + self.expires_at_ms.saturating_sub(self.issued_at_ms) / 2
     }
@@ -61,7 +61,7 @@ impl Credentials {
     }
 
     pub(crate) fn private_key(&self) -> Result<PrivateKeyDer<'static>, Error> {
-        let wrong = |e| Error::invalid(format!("the key is not one in PEM: {e}"));
+        let wrong = |e| Error::invalid(format!("the key is not a key in PEM: {e}"));
         PrivateKeyDer::from_pem_slice(self.key.as_bytes()).map_err(wrong)
     }
 
@@ -80,7 +80,7 @@ fn certificates(pem: &str, what: &str) -> Result<Vec<CertificateDer<'static>>, E
     }
 }
 
-/// A private key that never leaves the machine that made it.
+/// A key pair whose private key never leaves the machine that generated it.
 pub struct Key(rcgen::KeyPair);
 
 impl Key {
@@ -99,13 +99,13 @@ impl Key {
         self.0.serialize_pem()
     }
 
-    /// The public half, a point of the curve P-256, as an [`Authority`](crate::Authority) takes it.
+    /// The public key as a P-256 point, as an [`Authority`](crate::Authority) expects it.
     pub fn public(&self) -> Vec<u8> {
         self.0.der_bytes().to_vec()
     }
 }
 
-/// Replaces a file that only its owner may read, as a whole or not at all.
+/// Atomically replaces a file that only its owner may read.
 pub fn write_private(path: &Path, text: &str) -> Result<(), Error> {
     let failed = |e: std::io::Error| Error::new(Code::Unavailable, format!("cannot write {}: {e}", path.display()));
     let mut name = path.as_os_str().to_owned();
@@ -113,7 +113,7 @@ pub fn write_private(path: &Path, text: &str) -> Result<(), Error> {
     let new = Path::new(&name);
     let write = || {
         let mut file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(new)?;
-        // One that was left behind may have other permissions.
+        // A leftover temporary file may have other permissions.
         file.set_permissions(std::fs::Permissions::from_mode(0o600))?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;

@@ -1,5 +1,5 @@
-//! The credentials in force in this process. They are replaced while it runs: connections that are open stay, new ones
-//! use the new certificate and roots. Credentials that cannot be used change nothing.
+//! The active credentials of this process, which can be replaced at run time. Open connections are unaffected; new ones
+//! use the new certificate and roots. Unusable credentials are rejected.
 
 use crate::role::ByRole;
 use crate::{Credentials, Identity, Role, Way};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// What is spoken on a connection; a client that asks for something else is refused.
+/// The application protocol of a listener (ALPN). A client that asks for another is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     Grpc,
@@ -24,11 +24,11 @@ pub enum Protocol {
 #[derive(Debug)]
 pub struct InForce {
     pub credentials: Credentials,
-    /// None: the certificate names no member, as one from outside may.
+    /// `None` if the certificate names no member, as an externally issued one may not.
     pub identity: Option<Identity>,
     grpc: Arc<ServerConfig>,
     http: Arc<ServerConfig>,
-    /// By role of the server that is dialled.
+    /// Client configurations, indexed by the server's role.
     clients: [Arc<ClientConfig>; Role::ALL.len()],
 }
 
@@ -40,7 +40,7 @@ impl Current {
         Ok(Current(Arc::new(watch::Sender::new(Arc::new(InForce::new(credentials)?)))))
     }
 
-    /// An error leaves the old ones in force.
+    /// Replaces the credentials. On error, the old ones stay active.
     pub fn replace(&self, credentials: Credentials) -> Result<(), Error> {
         self.0.send_replace(Arc::new(InForce::new(credentials)?));
         Ok(())
@@ -50,12 +50,12 @@ impl Current {
         self.0.borrow().clone()
     }
 
-    /// Tells of each replacement.
+    /// Subscribes to replacements of the credentials.
     pub fn changes(&self) -> watch::Receiver<Arc<InForce>> {
         self.0.subscribe()
     }
 
-    /// How to reach a server of this role, with what is in force now.
+    /// How to connect to a server of this role with the current credentials.
     pub fn way(&self, role: Role) -> Way {
         let now = self.get();
         let name = (!now.credentials.by_host).then(|| role.server_name());
@@ -75,7 +75,7 @@ impl InForce {
         let roots = Arc::new(roots);
         let failed = |e: rustls::Error| Error::invalid(format!("the certificate cannot be used with its key: {e}"));
         let clock = || -> Arc<dyn TimeProvider> { Arc::new(NotBefore(credentials.issued_at_ms / 1000)) };
-        // Members prove themselves, people do not: what a connection without a certificate may ask, the server decides.
+        // Members present client certificates, but users do not. The server decides what a connection without one may do.
         let members =
             WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).allow_unauthenticated();
         let members = members.build().map_err(|e| Error::invalid(format!("the roots cannot be used: {e}")))?;
@@ -103,7 +103,8 @@ impl InForce {
             if !by_host {
                 let verifier = ByRole { role, inner: servers.clone() };
                 client.dangerous().set_certificate_verifier(Arc::new(verifier));
-                // A session that is resumed is not checked again: that of another role on the same host must not be.
+                // Use a separate session cache per role: a resumed session is not verified again, so it must not be
+                // shared with another role on the same host.
                 client.resumption = Resumption::default();
             }
             Arc::new(client)
@@ -119,16 +120,15 @@ impl InForce {
     }
 }
 
-/// The only provider of cryptography in the process. AES-128 comes first: it is as safe for rows on their way as AES-256,
-/// and takes a quarter less time.
+/// The process's only crypto provider. AES-128 is preferred: it is as safe for data in transit as AES-256, and 25 % faster.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
     provider.cipher_suites.sort_by_key(|cipher| cipher.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     Arc::new(provider)
 }
 
-/// The system's clock, but never a time before this one: boards without a battery start in 1970, and every certificate
-/// would seem to lie in the future.
+/// The system clock, but never earlier than this time. Devices without a clock battery start in 1970, when every
+/// certificate would seem not yet valid.
 #[derive(Debug)]
 pub(crate) struct NotBefore(pub u64);
 
@@ -139,7 +139,7 @@ impl TimeProvider for NotBefore {
     }
 }
 
-/// The error of a bug here.
+/// An internal error, which indicates a bug.
 pub(crate) fn internal(e: impl std::fmt::Display) -> Error {
     Error::new(Code::Internal, format!("cannot set up TLS: {e}"))
 }

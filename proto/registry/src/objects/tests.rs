@@ -1,4 +1,4 @@
-//! A registry in a directory, with several writers.
+//! Tests of a registry in a directory, with concurrent writers.
 
 use super::*;
 use ef_proto::plan::PublishAction;

@@ -1,4 +1,4 @@
-//! The plan of a rollout from its options: the flags of `efctl model rollout`, and `'rollout.…'` of a model that is learned.
+//! Builds a rollout plan from its options: the flags of `efctl model rollout`, or the `'rollout.…'` options of a learned model.
 
 use ef_proto::connector::parse_duration_ms;
 use ef_proto::model::{BUCKETS, check_name};
@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 /// The names of all options.
 pub const OPTIONS: [&str; 7] = ["mode", "steps", "sites", "every", "min-rows", "guard", "harm"];
 
-/// Each entry of the log has the plan.
+/// Maximum length of an option value, because every log entry contains the plan.
 const TEXT_BYTES_MAX: usize = 1000;
 
-/// `10%` or `0.5 %` as a number of buckets, at least one.
+/// Parses `10%` or `0.5 %` into a number of buckets, at least one.
 pub(super) fn share(text: &str) -> Option<u32> {
     let percent: f64 = text.trim().strip_suffix('%')?.trim().parse().ok()?;
     let buckets = (percent / 100.0 * f64::from(BUCKETS)).round();
@@ -43,24 +43,24 @@ pub fn plan(options: &BTreeMap<String, String>) -> Result<RolloutPlan, String> {
     if !waves.iter().all(|wave| share(wave).is_some() || !wave.ends_with('%') && Selector::parse(wave).is_ok()) {
         return Err(wrong("sites", "waves of sites, each a share or a selector, as in plant=a;50%"));
     }
-    // A champion is for all sites.
+    // A rollout that ends in a promotion must end with a wave that covers all sites.
     if waves.is_empty() || !holds && waves.last().is_some_and(|wave| share(wave) != Some(BUCKETS)) {
         waves.push("");
     }
-    // The first wave takes all steps, the others the last one.
+    // The first wave goes through all steps; later waves use only the last step.
     let first = steps.iter().map(|share| (*share, waves[0]));
     let later = waves[1..].iter().map(|sites| (steps[steps.len() - 1], *sites));
     let guards: Vec<String> =
         text("guard", "").split(',').map(str::trim).filter(|guard| !guard.is_empty()).map(Into::into).collect();
     guards.iter().try_for_each(|guard| check_name("guard", guard))?;
-    // A plain number would be milliseconds.
+    // Require a unit: a plain number would be parsed as milliseconds.
     let every = Some(text("every", "30 min")).filter(|every| every.ends_with(|c: char| c.is_ascii_alphabetic()));
     let min_rows = text("min-rows", "1000").parse().ok().filter(|rows| *rows > 0);
     let harm = share(text("harm", "2%")).map(|harm| f64::from(harm) / f64::from(BUCKETS));
     Ok(RolloutPlan {
         stages: first.chain(later).map(|(share, sites)| Stage { share, sites: sites.into() }).collect(),
         every_ms: every.and_then(parse_duration_ms).ok_or_else(|| wrong("every", "a duration, as in 30min"))?,
-        min_rows: min_rows.ok_or_else(|| wrong("min-rows", "a whole number greater than 0"))?,
+        min_rows: min_rows.ok_or_else(|| wrong("min-rows", "an integer greater than 0"))?,
         guards,
         harm: harm.ok_or_else(|| wrong("harm", "a share from 0.01% to 100%"))?,
         holds,

@@ -1,4 +1,4 @@
-//! Rollouts from their start to their end, by counts that the tests make up.
+//! End-to-end tests of rollouts, driven by synthetic counts.
 
 use super::*;
 use crate::guard::count;
@@ -8,7 +8,7 @@ fn options(pairs: &[(&str, &str)]) -> Result<RolloutPlan, String> {
     plan(&pairs.iter().map(|(name, text)| (name.to_string(), text.to_string())).collect())
 }
 
-/// Version 2 against the champion 1.
+/// A rollout of version 2 against champion version 1.
 struct Trial {
     entry: ModelChange,
     now_ms: u64,
@@ -39,7 +39,7 @@ impl Trial {
         self.tallies = crate::guard::sum(self.tallies.iter().chain([&tally]));
     }
 
-    /// The kind of the new entry, or what the rollout waits for.
+    /// Steps the rollout. Returns the kind of the new entry, or what the rollout is waiting for.
     fn look(&mut self, after_ms: u64) -> String {
         self.now_ms += after_ms;
         match step(self.next(), Evidence { tallies: &self.tallies, uses: &self.uses }).unwrap() {
@@ -83,7 +83,7 @@ fn harm_is_measured_against_the_champion_in_the_same_time() {
 }
 
 #[test]
-fn candidate_that_a_site_cannot_load_is_taken_back() {
+fn candidate_that_a_site_cannot_load_is_rolled_back() {
     let mut trial = Trial::new(&[]);
     trial.uses.push(ModelUse { refused_rollout: 1, ..ModelUse::default() });
     assert!(trial.look(0).starts_with("rows"), "that was an earlier rollout");

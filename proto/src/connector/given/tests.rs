@@ -1,4 +1,4 @@
-//! References in options: where they are taken, what becomes of them, and what an error says.
+//! Tests of references in options: where they are accepted, how they are resolved, and the error messages.
 
 use super::*;
 use crate::connector::SourceCommon;
@@ -12,7 +12,7 @@ enum Used {
     LookedUp,
 }
 
-/// A table, and options of it with a value between `<` and `>`.
+/// A table, and options for it with a value marked by `<` and `>`.
 type Family = (Used, &'static [(&'static str, &'static str)], &'static [(&'static str, &'static str)]);
 
 const FAMILIES: &[Family] = &[
@@ -173,7 +173,7 @@ fn given(options: &BTreeMap<&str, String>) -> Given {
     Given { keep: vec![0, 1], ..Given::new("t", &options, &physical, &keys) }
 }
 
-/// What the planner and then a worker with this value make of the options.
+/// Parses the options as the planner does, and then as a worker with this value does.
 fn filled(used: Used, given: &mut Given, value: &str) -> Result<String, OptionError> {
     let values = |_: Reference<'_>| Ok(value.to_owned());
     let (text, mut left) = match used {
@@ -198,7 +198,7 @@ fn filled(used: Used, given: &mut Given, value: &str) -> Result<String, OptionEr
 }
 
 #[test]
-fn an_option_with_a_reference_becomes_what_its_plain_text_says() {
+fn option_with_a_reference_parses_like_its_plain_value() {
     let mut wrong = Vec::new();
     for (used, base, options) in FAMILIES {
         for (key, text) in *options {
@@ -216,7 +216,7 @@ fn an_option_with_a_reference_becomes_what_its_plain_text_says() {
                 let mut given = with(text.replace(&format!("<{value}>"), &format!("${{{kind}:x}}")));
                 match filled(*used, &mut given, value) {
                     Err(error) => wrong.push(format!("{key} = {text}, {kind}: {error}")),
-                    // The connector looks it up by itself.
+                    // The connector resolves this secret itself.
                     Ok(found) if kind == "secret" && !given.is_needed() => {
                         assert!(found.contains("${secret:x}"), "{found}")
                     }
@@ -232,7 +232,7 @@ fn an_option_with_a_reference_becomes_what_its_plain_text_says() {
 }
 
 #[test]
-fn what_decides_how_the_job_is_planned_is_the_same_everywhere() {
+fn values_that_change_the_plan_are_refused() {
     let base = [("connector", "mqtt"), ("url", "mqtt://b"), ("topic", "t"), ("format", "json")];
     for key in ["connector", "format", "tier", "site.selector", "late.table", "scan.parallelism", "offline.max-size"] {
         let mut options: BTreeMap<&str, String> = base.iter().map(|(key, text)| (*key, text.to_string())).collect();
@@ -241,7 +241,7 @@ fn what_decides_how_the_job_is_planned_is_the_same_everywhere() {
         let expected = format!("table `t`: option '{key}': found '${{site:x}}', expected its value");
         assert!(error.key == key && error.message.starts_with(&expected), "{error}");
     }
-    // A sample shows what the column is; another place would make another plan.
+    // The sample value determines the column; a different value at another site would change the plan.
     let mut options: BTreeMap<&str, String> = base.iter().map(|(key, text)| (*key, text.to_string())).collect();
     options.insert("mqtt.dedup.key", "${site:x}".into());
     let error = filled(Used::Read, &mut given(&options), "a").expect_err("a column that the job reads");
@@ -252,7 +252,7 @@ fn what_decides_how_the_job_is_planned_is_the_same_everywhere() {
 }
 
 #[test]
-fn an_option_that_no_value_mends_is_refused_as_it_was_written() {
+fn option_invalid_with_any_value_is_reported_as_written() {
     let with = |key: &'static str, text: &str| {
         let base = [("connector", "mqtt"), ("url", "mqtt://b"), ("topic", "t"), ("format", "json")];
         let mut options: BTreeMap<&str, String> = base.iter().map(|(key, text)| (*key, text.to_string())).collect();

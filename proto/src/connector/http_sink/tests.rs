@@ -1,4 +1,4 @@
-//! Options of tables that are written to web services.
+//! Tests of the HTTP sink's options.
 
 use super::*;
 use crate::connector::SinkConnector;
@@ -20,7 +20,7 @@ fn parse(pairs: &[(&str, &str)]) -> Result<HttpSink, OptionError> {
 }
 
 #[test]
-fn batches_are_arrays_unless_the_table_says_otherwise() {
+fn batches_are_arrays_by_default() {
     let http = parse(&[]).expect("enough");
     assert_eq!((http.method, http.body, http.batch_rows), (HttpMethod::Post, HttpBody::Array, 500));
     assert_eq!(http.idempotency_header.as_deref(), Some("Idempotency-Key"));
@@ -50,7 +50,7 @@ fn an_address_may_be_a_secret_as_a_whole() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused_with_key_found_and_expected() {
+fn invalid_options_are_refused_with_key_found_and_expected() {
     for (key, value, message) in [
         ("url", "(none)", "option 'url' is missing, expected an address like 'https://host/path'"),
         ("url", "ftp://host", "found 'ftp://host', expected an address"),

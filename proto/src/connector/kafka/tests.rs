@@ -1,4 +1,4 @@
-//! Properties of Kafka clients: which are known, and under whose names.
+//! Tests of Kafka client properties: which are accepted, and how their names are translated.
 
 use super::*;
 
@@ -55,7 +55,7 @@ fn leaders_are_asked_for_as_often_as_by_javas_client() {
 }
 
 #[test]
-fn what_names_files_loads_code_or_is_ours_is_refused_with_what_to_do_instead() {
+fn unsafe_and_reserved_properties_are_refused_with_an_alternative() {
     for (name, hint) in [
         ("ssl.ca.location", "properties.ssl.ca.pem"),
         ("plugin.library.paths", "no code of yours"),
@@ -117,7 +117,7 @@ fn values_are_checked_where_they_are_written() {
 }
 
 #[test]
-fn each_client_gets_what_is_for_it() {
+fn consumer_and_producer_get_only_their_properties() {
     let pairs = [
         ("properties.bootstrap.servers", "b:1"),
         ("properties.client.id", "c"),

@@ -1,4 +1,4 @@
-//! Options of a Kafka table that is read: what is accepted, and what an error says.
+//! Tests of the Kafka source's options: accepted values and error messages.
 
 use super::*;
 use crate::connector::{SourceCommon, SourceConnector};
@@ -12,7 +12,7 @@ fn schema() -> Schema {
     ])
 }
 
-/// As a table does that is read: `connector`, `topic`, brokers, mode and format unless others are given.
+/// Parses a source table, with defaults for `connector`, `topic`, brokers, mode and format.
 fn parse(pairs: &[(&str, &str)]) -> Result<(KafkaSource, Format), String> {
     let mut map: BTreeMap<String, String> = pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect();
     let mut default = |key: &str, unless: &str, value: &str| {
@@ -65,7 +65,7 @@ fn a_kafka_source_takes_flinks_options() {
 }
 
 #[test]
-fn modes_take_what_belongs_to_them() {
+fn modes_require_their_own_options() {
     let modes = |pairs: &[(&str, &str)]| parse(pairs).map(|(source, _)| (source.startup, source.bounded));
     assert_eq!(modes(&[]), Ok((KafkaStartup::Earliest, KafkaBounded::Unbounded)));
     assert_eq!(

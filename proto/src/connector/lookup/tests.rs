@@ -1,4 +1,4 @@
-//! Options of tables that are looked up: what is accepted, what an error says, which columns make the key.
+//! Tests of lookup options: accepted values, error messages and the choice of key columns.
 
 use super::*;
 use crate::schema::{DataType, Field};
@@ -132,13 +132,13 @@ fn the_key_follows_from_address_primary_key_and_comparisons() {
     let plain: Vec<_> = HTTP.iter().map(|(k, v)| if *k == "url" { (*k, "https://h/d") } else { (*k, *v) }).collect();
     let plain = parse(&plain).expect("accepted").0;
     assert_eq!(plain.keys(&names(&["id"]), &compared, &compared), Ok(names(&["id"])));
-    // Without either: what the rows are joined by; what is compared with a constant is looked at in the answer.
+    // With neither, the key is the join keys; comparisons with constants are applied to the response.
     assert_eq!(plain.keys(&[], &compared, &names(&["site"])), Ok(names(&["site"])));
     assert_eq!(plain.keys(&[], &compared, &[]), Ok(compared));
 }
 
 #[test]
-fn secrets_in_an_address_are_no_columns() {
+fn secrets_in_a_url_are_not_column_placeholders() {
     let text = |text: &str| UrlPiece::Text(text.into());
     let column = |name: &str| UrlPiece::Column(name.into());
     assert_eq!(
@@ -149,7 +149,7 @@ fn secrets_in_an_address_are_no_columns() {
 }
 
 #[test]
-fn a_plain_value_is_one_column_and_fields_of_a_hash_have_a_text() {
+fn plain_value_needs_one_column_and_hash_fields_need_a_text_form() {
     let redis = parse(&REDIS).expect("accepted").0;
     let part = |columns: &[usize]| Schema::new(columns.iter().map(|at| schema().fields[*at].clone()).collect());
     assert_eq!(redis.fits(None, &part(&[1])), Ok(()));

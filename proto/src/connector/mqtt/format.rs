@@ -1,4 +1,4 @@
-//! What a table in MQTT makes of its format: messages that are no rows do not end a job, and `raw` values are text.
+//! Format defaults of MQTT tables: undecodable messages do not fail the job, and `raw` values are text.
 
 use crate::connector::common::ERROR_TABLE;
 use crate::connector::option::word;
@@ -10,17 +10,17 @@ pub(super) const FORMAT: Opt = format::FORMAT;
 pub(super) const ON_ERROR: Opt = Opt::new(
     "on-error",
     "'skip' or 'fail'",
-    "What a message that is no row does: it is left out and counted, or ends the job.",
+    "What happens to a message that cannot be decoded: it is skipped and counted, or fails the job.",
 )
 .or("skip");
 
-/// `'on-error'`. None: it is not set.
+/// Parses `'on-error'`. Returns `None` if it is not set.
 pub(super) fn on_error(options: &mut Options) -> Result<Option<OnError>, OptionError> {
     ON_ERROR.given(options, word([("skip", OnError::Skip), ("fail", OnError::Fail)]))
 }
 
-/// The format of a table that is read. Anybody may publish to a topic, and a broker sends what it has again and again: so a
-/// message that is no row is left out and counted, unless the table asks to fail, by `'on-error'` or by an
+/// Parses the format of a source table. Any client may publish to a topic, and the broker keeps redelivering a message,
+/// so an undecodable message is skipped and counted. The table can opt to fail with `'on-error'` or
 /// `'….ignore-parse-errors' = 'false'`.
 pub(in crate::connector) fn source_format(options: &mut Options, physical: &Schema) -> Result<Format, OptionError> {
     let wanted = on_error(options)?;
@@ -57,8 +57,8 @@ pub(in crate::connector) fn sink_format(
     format::sink(options, schema, changelog).map(with_text)
 }
 
-/// BOOLEAN and numbers of format `raw` are text, as devices send them (`ON`, `21.5`), unless the table says how binary ones
-/// are written.
+/// In the `raw` format, BOOLEAN and numbers default to text, as devices send them (`ON`, `21.5`), unless the table sets
+/// a binary encoding.
 fn with_text(mut format: Format) -> Format {
     if let Format::Raw(raw) = &mut format {
         raw.text.get_or_insert(true);

@@ -1,4 +1,4 @@
-//! Options of `'connector' = 'mqtt'`: what is accepted, and what an error says.
+//! Tests of the MQTT connector's options: accepted values and error messages.
 
 use super::super::{Format, OnError, OptionError, Options, SinkConnector, SourceConnector};
 use super::*;
@@ -84,7 +84,7 @@ fn every_option_is_taken() {
     assert_eq!((source.log_bytes, source.on_gap, source.qos), (256 << 20, MqttGap::Continue, 2));
 }
 
-/// What the format of a table makes of a message that is no row.
+/// Returns how the table's format handles an undecodable message.
 fn on_error(pairs: &[(&str, &str)]) -> Result<OnError, OptionError> {
     let mut options = options(pairs);
     let (_, format) = SourceConnector::parse(&mut options, &schema())?;
@@ -94,7 +94,7 @@ fn on_error(pairs: &[(&str, &str)]) -> Result<OnError, OptionError> {
 }
 
 #[test]
-fn message_that_is_no_row_ends_a_job_only_where_that_is_asked_for() {
+fn undecodable_message_fails_the_job_only_if_configured() {
     let (ignores, table) = ("json.ignore-parse-errors", ("error.table", "bad"));
     for (pairs, expected) in [
         (&[][..], OnError::Skip),
@@ -118,7 +118,7 @@ fn message_that_is_no_row_ends_a_job_only_where_that_is_asked_for() {
 }
 
 #[test]
-fn raw_numbers_are_text_unless_the_table_says_how_binary_ones_are_written() {
+fn raw_numbers_are_text_unless_a_binary_encoding_is_set() {
     let one = Schema::new(vec![Field::new("value", DataType::Float64, true)]);
     let text = |pairs: &[(&str, &str)], written: bool| {
         let mut options = options(&[&[("format", "raw")], pairs].concat());
@@ -139,7 +139,7 @@ fn raw_numbers_are_text_unless_the_table_says_how_binary_ones_are_written() {
 }
 
 #[test]
-fn filters_that_match_nothing_of_their_own_are_left_out() {
+fn filters_covered_by_others_are_removed() {
     let filters = |topic: &str| source(&[("topic", topic)]).expect("well-formed");
     assert_eq!(filters("plants/#; plants/+/temperature").filters, ["plants/#"]);
     let table = filters("a/+/c; a/b/+; x");

@@ -1,10 +1,9 @@
-//! Topic filters: which are well-formed, which topics they match, and which of them get the same messages twice
-//! (MQTT 5 §4.7). Pure.
+//! MQTT topic filters: validation, matching, and detection of overlaps that deliver a message twice (MQTT 5 §4.7). No I/O.
 
-/// A filter with this many bytes still has room for `$share/<group>/` before it.
+/// Maximum length of a filter, which leaves space for the prefix `$share/<group>/`.
 const FILTER_BYTES: usize = super::TEXT_BYTES - 1_024;
 
-/// What is wrong with a topic filter.
+/// Returns why a topic filter is invalid, if it is.
 pub(super) fn wrong_filter(filter: &str) -> Option<&'static str> {
     if filter.len() > FILTER_BYTES || filter.contains('\0') {
         return Some("is too long or has a zero byte");
@@ -29,7 +28,7 @@ pub(super) fn wrong_filter(filter: &str) -> Option<&'static str> {
 pub(super) fn without_covered(filters: Vec<String>) -> Vec<String> {
     let is_covered = |at: usize| {
         let others = filters.iter().enumerate().filter(|(other, _)| *other != at);
-        // The first of two filters that match the same topics stays.
+        // If two filters match the same topics, keep the first.
         others
             .into_iter()
             .any(|(other, filter)| covers(filter, &filters[at]) && (other < at || !covers(&filters[at], filter)))
@@ -41,7 +40,7 @@ pub(super) fn without_covered(filters: Vec<String>) -> Vec<String> {
 /// Whether `filter` matches all topics that `other` does. A topic is a filter without wildcards, so this is also
 /// whether a filter matches a topic.
 pub(super) fn covers(filter: &str, other: &str) -> bool {
-    // Wildcards at the front leave out `$SYS/…` and the like.
+    // A leading wildcard does not match topics such as `$SYS/…`.
     if other.starts_with('$') && filter.starts_with(['+', '#']) {
         return false;
     }
@@ -78,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filters_match_topics_as_the_standard_says() {
+    fn filters_match_topics_as_in_the_standard() {
         for (filter, topic, matches) in [
             ("a/b", "a/b", true),
             ("a/b", "a/b/c", false),

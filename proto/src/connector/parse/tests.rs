@@ -1,4 +1,4 @@
-//! Options of WITH: what is accepted, and what an error says.
+//! Tests of WITH options: accepted values and error messages.
 
 use super::*;
 use crate::connector::{Compression, FilesystemSource, SourceCommon};
@@ -18,7 +18,7 @@ fn schema() -> Schema {
     ])
 }
 
-/// Parses as a source table does: connector, what is common, nothing left.
+/// Parses a source table: the connector and the common options, with no options left over.
 fn source(pairs: &[(&str, &str)]) -> Result<(SourceConnector, Option<Format>, SourceCommon), OptionError> {
     let mut options = options(pairs);
     let (connector, format) = SourceConnector::parse(&mut options, &schema())?;
@@ -242,7 +242,7 @@ fn csv_characters_and_quoting_are_checked() {
 }
 
 #[test]
-fn any_table_may_say_where_it_is() {
+fn any_table_accepts_placement_options() {
     let place = [("tier", "Gateway"), ("site.selector", "plant=a, line=*")];
     let labels = [("line".to_string(), "*".to_string()), ("plant".to_string(), "a".to_string())];
     let expected = Constraint { tier: Some(Tier::Gateway), selector: Selector(labels.into()) };
@@ -283,7 +283,7 @@ fn the_spelling_of_times_is_an_option_of_each_format_of_text() {
 }
 
 #[test]
-fn a_path_to_records_is_the_keys_on_its_way() {
+fn records_path_is_parsed_into_keys() {
     let file = [("connector", "filesystem"), ("path", "x"), ("format", "json")];
     let records = |path| match source(&[&file[..], &[("json.records", path)]].concat())?.1 {
         Some(Format::Json(json)) => Ok(json.records),

@@ -22,7 +22,7 @@ pub fn parse(kind: &Kind, text: &str) -> Option<Unset> {
     })
 }
 
-/// C escapes.
+/// Resolves C escape sequences.
 fn unescape(text: &[u8]) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text;

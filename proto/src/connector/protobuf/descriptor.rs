@@ -1,5 +1,5 @@
-//! `FileDescriptorSet`, the parts of it that say what a message is made of. Decoding it by these types and encoding it
-//! again leaves out comments, options and services.
+//! The parts of `FileDescriptorSet` that define messages. Decoding and re-encoding a set with these types drops
+//! comments, options and services.
 
 use super::{DESCRIPTOR_BYTES_MAX, FILE_BYTES_MAX};
 use base64::Engine as _;
@@ -142,7 +142,7 @@ impl FieldDescriptor {
     }
 }
 
-/// How far a file's language says that presence is told and numbers are packed.
+/// A file's syntax version, which determines field presence and whether numbers are packed by default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Syntax {
     Proto2,
@@ -151,7 +151,7 @@ pub enum Syntax {
 }
 
 impl Syntax {
-    /// A plain field that was set to its default can be told from one that was not set.
+    /// Whether a plain field set to its default is distinguishable from an unset field.
     pub fn tells_presence(self) -> bool {
         self != Syntax::Proto3
     }
@@ -237,7 +237,7 @@ fn file_set(bytes: &[u8]) -> Result<FileSet, String> {
         return Err(format!("the descriptor has {} bytes, expected at most {FILE_BYTES_MAX}", bytes.len()));
     }
     let set = FileSet::decode(bytes).map_err(|e| {
-        format!("no descriptor set, expected what protoc --include_imports --descriptor_set_out=FILE writes: {e}")
+        format!("not a descriptor set, expected what protoc --include_imports --descriptor_set_out=FILE writes: {e}")
     })?;
     if set.file.is_empty() {
         return Err("the descriptor set is empty".into());
@@ -245,7 +245,7 @@ fn file_set(bytes: &[u8]) -> Result<FileSet, String> {
     Ok(set)
 }
 
-/// What `message` is made of, in base64, out of the descriptor set that protoc wrote.
+/// Reduces a descriptor set written by protoc to `message` and its dependencies. Returns it in base64.
 pub fn prune(bytes: &[u8], message: &str) -> Result<String, String> {
     let mut set = file_set(bytes)?;
     let pool = Pool::new(&set);
@@ -274,12 +274,15 @@ pub fn prune(bytes: &[u8], message: &str) -> Result<String, String> {
     let pruned = set.encode_to_vec();
     if pruned.len() > DESCRIPTOR_BYTES_MAX {
         let length = pruned.len();
-        return Err(format!("what '{message}' is made of has {length} bytes, expected at most {DESCRIPTOR_BYTES_MAX}"));
+        return Err(format!(
+            "the descriptor of '{message}' and its dependencies has {length} bytes, expected at most \
+         {DESCRIPTOR_BYTES_MAX}"
+        ));
     }
     Ok(BASE64_STANDARD.encode(&pruned))
 }
 
-/// Those that only hold needed ones keep their names.
+/// Prunes `message` and returns whether to keep it. A message that only encloses needed types is kept without its fields.
 fn keep(message: &mut MessageDescriptor, scope: &str, needed: &BTreeSet<String>) -> bool {
     let name = join(scope, message.name());
     message.nested_type.retain_mut(|nested| keep(nested, &name, needed));
@@ -292,12 +295,12 @@ fn keep(message: &mut MessageDescriptor, scope: &str, needed: &BTreeSet<String>)
     true
 }
 
-/// The same of a descriptor set in base64.
+/// Like `prune`, for a descriptor set in base64.
 pub fn prune_text(text: &str, message: &str) -> Result<String, String> {
     prune(&from_text(text)?, message)
 }
 
-/// The bytes that are given in base64, with or without padding.
+/// Decodes base64, with or without padding.
 pub(super) fn from_text(text: &str) -> Result<Vec<u8>, String> {
-    BASE64_STANDARD_NO_PAD.decode(text.trim_end_matches('=')).map_err(|_| "the descriptor is no base64".into())
+    BASE64_STANDARD_NO_PAD.decode(text.trim_end_matches('=')).map_err(|_| "the descriptor is not valid base64".into())
 }

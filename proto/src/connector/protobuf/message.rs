@@ -1,24 +1,23 @@
-//! A message's fields, and their table by number. The field that followed the last one in earlier messages is tried
-//! first.
+//! A protobuf message's fields, indexed by field number. A lookup first tries the field after the previous match.
 
 use super::MessageField;
 
 /// Field numbers up to this one are looked up in an array.
 const TABLE_MAX: u32 = 1024;
 
-/// A message, read or written as a row.
+/// A protobuf message type, mapped to the columns of a row.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Message {
     /// The field of each column, in the order of the schema.
     pub fields: Vec<MessageField>,
-    /// Fields without a column that clear one with a column: (their number, the oneof).
+    /// Oneof members without a column, which clear the members that have one: (field number, oneof index).
     pub rivals: Vec<(u32, u32)>,
     table: Vec<Target>,
-    /// Fields with larger numbers, in order.
+    /// Fields with numbers above `TABLE_MAX`, sorted by number.
     sparse: Vec<(u32, Target)>,
 }
 
-/// The meaning of a field's number.
+/// What a protobuf field number maps to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     Field(usize),
@@ -45,7 +44,7 @@ impl Message {
         Message { fields, rivals, table, sparse }
     }
 
-    /// `expected`: the field that is tried first, stored by the caller.
+    /// Looks up a field number. `expected` is the index of the field to try first; the caller keeps it between calls.
     #[inline(always)]
     pub fn find(&self, number: u32, expected: &mut usize) -> Target {
         if let Some(field) = self.fields.get(*expected)

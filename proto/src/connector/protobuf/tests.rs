@@ -1,4 +1,4 @@
-//! Descriptors against protox's: what a message is made of survives pruning, and columns that do not fit are named.
+//! Tests with descriptors from protox: pruning keeps a message's dependencies, and errors name the columns that do not fit.
 
 use super::{DESCRIPTOR_BYTES_MAX, Kind, Shape, Unset, compile, prune, prune_text};
 use crate::schema::{DataType, Field, Schema, Unit};
@@ -135,7 +135,7 @@ fn columns_that_do_not_fit_are_named() {
 }
 
 #[test]
-fn files_that_are_none_are_refused() {
+fn invalid_descriptor_files_are_refused() {
     let error = prune(&set(SOURCE), "a.b.Ordre").unwrap_err();
     assert!(error.contains("no message 'a.b.Ordre', expected a.b.Order, a.b.Other"), "{error}");
     assert!(prune(b"syntax = \"proto3\";", "a.B").unwrap_err().contains("--descriptor_set_out=FILE"));

@@ -1,4 +1,4 @@
-//! Formats of messages: what their options take, and what is refused before anything runs.
+//! Tests of message formats: accepted options, and errors at planning time.
 
 use crate::connector::format::{sink, source};
 use crate::connector::{Format, OptionError, Options, RegistryAuth};
@@ -43,7 +43,7 @@ fn raw_is_one_column() {
 }
 
 #[test]
-fn avro_takes_what_has_a_schema() {
+fn avro_accepts_only_representable_types() {
     let pairs = [("format", "avro"), ("avro.timestamp_mapping.legacy", "false")];
     let parse = |ty: DataType| parse(&pairs, &columns(&[ty]), true);
     assert!(matches!(parse(DataType::Timestamp(Unit::Micro)), Ok(Format::Avro(avro)) if !avro.legacy_timestamps));

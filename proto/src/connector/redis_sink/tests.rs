@@ -1,4 +1,4 @@
-//! Options of Redis tables that are written.
+//! Tests of the Redis sink's options.
 
 use super::*;
 use crate::connector::SinkConnector;
@@ -67,11 +67,11 @@ fn a_hash_is_upserted_by_the_primary_key_with_defaults_for_the_rest() {
     assert_eq!((redis, format), (expected, None));
 }
 
-/// Primary key, columns, options; the key at fault, what is said of it.
+/// A test case: primary key, columns and options, then the invalid option's key and the expected message.
 type Refused<'a> = (&'a [&'a str], &'a [(&'a str, DataType)], &'a [(&'a str, &'a str)], &'a str, &'a str);
 
 #[test]
-fn what_does_not_fit_is_refused_with_key_found_and_expected() {
+fn invalid_options_are_refused_with_key_found_and_expected() {
     let nested = vec![("id", DataType::Array(Box::new(DataType::Int64))), ("name", DataType::String)];
     let three = [two(), vec![("x", DataType::Float64)]].concat();
     let table: &[Refused<'_>] = &[

@@ -1,4 +1,4 @@
-//! Table tests of single rules, then random histories against a checker that knows only the promises.
+//! Table tests of single rules, then random histories against a checker that knows only the invariants.
 
 use super::*;
 use crate::ids::OperatorId;
@@ -34,7 +34,7 @@ fn ack(epoch: u64, subtask: SubtaskId) -> Event {
     Event::Acked { epoch: Epoch(epoch), subtask, state }
 }
 
-/// All acks of an epoch; returns the last one's actions.
+/// Sends all acks of an epoch. Returns the actions of the last one.
 fn ack_all(machine: &mut Checkpoints, epoch: u64, now: u64) -> Vec<Action> {
     let mut last = Vec::new();
     for subtask in subtasks() {
@@ -44,7 +44,7 @@ fn ack_all(machine: &mut Checkpoints, epoch: u64, now: u64) -> Vec<Action> {
     last
 }
 
-/// From trigger to complete; returns the actions of the manifest's put.
+/// Runs a checkpoint from trigger to completion. Returns the actions that follow the manifest's put.
 fn run_through(machine: &mut Checkpoints, epoch: u64, now: u64) -> Vec<Action> {
     assert!(matches!(ack_all(machine, epoch, now)[..], [Action::PutManifest(_)]));
     machine.step(Event::ManifestPut { epoch: Epoch(epoch) }, now)
@@ -121,7 +121,7 @@ fn more_failures_in_a_row_than_tolerable_fail_the_job() {
     machine.step(Event::Request, 0);
     assert!(matches!(machine.step(declined(1), 1)[..], [Action::Abort { .. }]));
     machine.step(Event::Request, 2);
-    run_through(&mut machine, 2, 3); // a success in between starts the count anew
+    run_through(&mut machine, 2, 3); // a success in between resets the count
     machine.step(Event::Request, 4);
     ack_all(&mut machine, 3, 5);
     let failed = Event::ManifestFailed { epoch: Epoch(3), reason: "no space".into() };
@@ -174,7 +174,7 @@ fn job_without_sinks_is_published_at_once() {
 }
 
 #[test]
-fn restored_checkpoints_count_for_retention_and_epochs_go_on() {
+fn restored_checkpoints_count_for_retention_and_epochs_continue() {
     let mut machine =
         Checkpoints::new(on_request(), subtasks(), sinks(), Some(Epoch(9))).retaining([Epoch(5), Epoch(7)]);
     assert_eq!(machine.step(Event::Request, 0), [trigger(10, Cause::Requested)]);
@@ -202,10 +202,10 @@ fn stale_events_are_named_and_change_nothing() {
     assert_eq!(machine.step(not_a_sink.clone(), 3), [Action::Ignore(not_a_sink)]);
 }
 
-/// One step of a history: what went in, when, and what came out.
+/// One step of a history: the event, its time, and the resulting actions.
 type Step = (Event, u64, Vec<Action>);
 
-/// The promises, checked without knowing the machine. Err says which one is broken.
+/// Checks the invariants without knowing the machine. The error names the violated one.
 fn check(history: &[Step], retained: usize) -> Result<(), String> {
     let mut highest = 0;
     let mut in_flight: Option<u64> = None;
@@ -312,8 +312,8 @@ fn any_event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// An agent and a storage that do their work, interspersed with noise: an answer for the epoch in flight more often
-/// than any other.
+/// Simulates a working agent and store, with random events in between. A response for the epoch in flight is the most
+/// likely event.
 fn history(config: Config, script: Vec<(Event, u8, u64)>) -> Vec<Step> {
     let mut machine = machine(config);
     let (mut now, mut steps): (u64, Vec<Step>) = (0, Vec::new());
@@ -321,7 +321,7 @@ fn history(config: Config, script: Vec<(Event, u8, u64)>) -> Vec<Step> {
     for (mut event, fit, gap) in script {
         now += gap;
         if fit > 0 {
-            // Make the event fit, so that histories get somewhere.
+            // Adapt the event to the current state, so that histories make progress.
             let current = machine.in_flight().unwrap_or(newest);
             match &mut event {
                 Event::Acked { epoch, .. } | Event::Declined { epoch, .. } => *epoch = current,
@@ -359,12 +359,12 @@ fn any_config() -> impl Strategy<Value = Config> {
 
 proptest! {
     #[test]
-    fn every_history_keeps_the_promises(config in any_config(), script in script()) {
+    fn every_history_keeps_the_invariants(config in any_config(), script in script()) {
         let retained = config.retained;
         prop_assert_eq!(check(&history(config, script), retained), Ok(()));
     }
 
-    /// Whatever has happened: as soon as all answer, ticks alone bring the next checkpoint and the end of the job.
+    /// After any history, once all subtasks respond, ticks alone lead to the next checkpoint and the end of the job.
     #[test]
     fn ticks_and_honest_answers_end_every_job(config in any_config(), script in script()) {
         let config = Config { tolerable_failures: u32::MAX, ..config };
@@ -403,7 +403,7 @@ proptest! {
     }
 }
 
-/// The negative control: bugs put into good histories must be seen, or the checker proves nothing.
+/// Negative control: the checker must detect bugs planted in valid histories, or it proves nothing.
 #[test]
 fn checker_finds_planted_bugs() {
     let mut good = machine(on_request());
@@ -456,7 +456,7 @@ fn checker_finds_planted_bugs() {
             actions.insert(0, Action::Abort { epoch, reason: String::new() });
         }
     });
-    // The manifest is put although one ack is another subtask's repeated.
+    // The manifest is put although one ack is a duplicate of another subtask's.
     plant(&|event, _| {
         if let Event::Acked { subtask: id, .. } = event {
             *id = subtask(1, 0);

@@ -1,4 +1,4 @@
-//! Each rule by one plan that breaks it: a valid plan with one thing changed, and the words of the refusal.
+//! Tests each rule with a valid plan that is changed to break it, and checks the error message.
 
 use super::*;
 use crate::wire::tests::valid;
@@ -43,7 +43,7 @@ fn number(value: i64) -> Expr {
 }
 
 #[test]
-fn graphs_that_do_not_hold_together_are_refused() {
+fn inconsistent_graphs_are_refused() {
     refused(&[
         ("max parallelism 0", |plan| plan.max_parallelism = 0),
         ("max parallelism 40000", |plan| plan.max_parallelism = 40_000),
@@ -71,7 +71,7 @@ fn graphs_that_do_not_hold_together_are_refused() {
 }
 
 #[test]
-fn rows_and_changelogs_meet_only_operators_that_take_them() {
+fn changelogs_reach_only_operators_that_accept_them() {
     refused(&[
         ("takes a changelog, and its input is none", |plan| kind!(plan, 9, Sink).changelog = true),
         ("does not take a changelog, and its input is one", |plan| kind!(plan, 10, Sink).changelog = false),
@@ -117,7 +117,7 @@ fn sources_and_calcs_with_wrong_expressions_are_refused() {
 }
 
 #[test]
-fn windows_that_cannot_be_are_refused() {
+fn invalid_windows_are_refused() {
     refused(&[
         ("TUMBLE: 0 ms", |plan| kind!(plan, 4, WindowAssign).window = Window::Tumble { size_ms: 0, offset_ms: 0 }),
         ("HOP: 10 ms by 3 ms", |plan| {

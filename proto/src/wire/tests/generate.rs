@@ -1,4 +1,4 @@
-//! Random values of everything that a plan consists of. They are not valid plans; every value of every type can occur.
+//! Generates random values of all types in a plan. They do not form valid plans; every value of every type can occur.
 
 mod connectors;
 mod models;
@@ -16,7 +16,7 @@ use crate::schema::{DataType, Field, Schema};
 use crate::wire::enumeration::Enumeration;
 use std::collections::BTreeSet;
 
-/// Chance from a seed, and the variants that have come out.
+/// A seeded random generator that records which enum variants it has produced.
 pub struct Generator {
     seed: u64,
     count: u64,
@@ -86,7 +86,7 @@ impl Generator {
         self.below(2) == 0
     }
 
-    /// Small, large, and the ends.
+    /// A random number: small, large, or at the ends of the range.
     pub fn number(&mut self) -> u64 {
         match self.below(4) {
             0 => [0, 1, u64::MAX, i64::MAX as u64, 1 << 63][self.below(5)],

@@ -1,4 +1,4 @@
-//! Reports, orders and manifests of random content read back as written.
+//! Tests that random control-stream messages and manifests round-trip.
 
 use super::generate::Generator;
 use crate::checkpoint::{Contents, Manifest, OperatorState, StateFile, SubtaskState};
@@ -13,7 +13,7 @@ use crate::wire::generated::{agent, checkpoint};
 use proptest::prelude::*;
 use prost::Message;
 
-/// Through the bytes of the message `W`.
+/// Round-trips a value through the bytes of the message `W`.
 fn there_and_back<W, T>(value: &T) -> Result<T, Fault>
 where
     W: Message + Default + for<'a> From<&'a T>,
@@ -125,7 +125,7 @@ fn report(g: &mut Generator) -> Report {
         }),
         2 => Report::Event { deployment: deployment(g), event: event(g) },
         _ => {
-            // No job and a job without a name are one on the wire.
+            // On the wire, no job and an empty job name are the same.
             let job = |g: &mut Generator| g.text() + "j";
             let line = |g: &mut Generator| LogLine {
                 at_ms: g.signed(),

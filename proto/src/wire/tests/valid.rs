@@ -1,5 +1,4 @@
-//! A small valid plan with the kinds of operators: a job with a window per device, a join of it with itself, a model
-//! and a changelog.
+//! A small valid plan with all kinds of operators: a window per device, a self-join of it, a model and a changelog.
 
 use crate::connector::lookup::*;
 use crate::connector::*;
@@ -76,7 +75,7 @@ fn columns(schema: &Schema) -> Vec<Expr> {
     schema.fields.iter().enumerate().map(|(i, field)| Expr::column(i, field.ty.clone())).collect()
 }
 
-/// A row passes when its value is known; the device's name is in capitals.
+/// Keeps rows whose value is not NULL, and converts the device's name to upper case.
 fn calc(input: &Schema) -> OperatorKind {
     let known = ExprKind::Unary { op: UnaryOp::IsNotNull, input: Expr::column(1, DataType::Float64).into() };
     let mut project = columns(input);
@@ -86,7 +85,7 @@ fn calc(input: &Schema) -> OperatorKind {
     OperatorKind::Calc(Calc { filter: Some(Expr { kind: known, ty: DataType::Boolean }), project })
 }
 
-/// The device's room from Redis.
+/// Looks up the device's `room` in Redis.
 fn lookup() -> OperatorKind {
     OperatorKind::LookupJoin(LookupJoin {
         table: "devices".into(),
@@ -133,7 +132,7 @@ fn lookup() -> OperatorKind {
     })
 }
 
-/// Readings that rise, then one that does not.
+/// Matches rising readings, followed by one that does not rise.
 fn pattern(time: Time) -> OperatorKind {
     let value = |offset| Pick::Last(Picked { column: 1, offset });
     let count = aggregate(AggregateFunction::Count, None, DataType::Null, DataType::Int64);
@@ -390,7 +389,7 @@ pub fn plan() -> Plan {
     }
 }
 
-/// [`plan`], and behind its second operator a chain of those for models and for readings.
+/// [`plan`], with a chain of model and time-series operators after its second operator.
 pub fn with_models() -> Plan {
     use DataType::{Float64, Int64};
     let reference = crate::model::Reference::parse("m@champion").expect("a reference");

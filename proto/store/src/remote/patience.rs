@@ -1,7 +1,7 @@
-//! How long a request to a store may take: longer with every byte it carries, and of an answer as long as it keeps
-//! coming. A bound on the whole would make a slow link one over which nothing large ever arrives.
+//! Timeouts for requests to a store. They grow with the request's size, and a response may take as long as data keeps
+//! arriving. A fixed total timeout would make large transfers impossible on a slow link.
 //!
-//! A link that is dead is found sooner, by the kernel: what is sent has to be acknowledged within half a minute.
+//! The kernel detects a dead link sooner: sent data must be acknowledged within half a minute.
 
 use crate::trouble::Trouble;
 use async_trait::async_trait;
@@ -18,10 +18,10 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
-/// The slowest link over which a state file still arrives: 64 KB/s.
+/// The slowest link on which a state file can still be transferred: 64 KB/s.
 const BYTES_PER_MS: u64 = 64;
 
-/// Makes clients that wait so long for the first byte of an answer, and for each further one.
+/// Creates HTTP clients that wait up to `silence` for the first byte of a response, and for each further one.
 #[derive(Debug)]
 pub struct Patient {
     pub silence: Duration,
@@ -73,13 +73,13 @@ impl HttpService for Service {
     }
 }
 
-/// Whether the client asks again after this answer.
+/// Whether the client retries after this status.
 fn is_for_now(status: u16) -> bool {
-    // 408: the request took too long. 429: there are too many.
+    // 408: request timeout. 429: too many requests.
     matches!(status, 408 | 429 | 500..)
 }
 
-/// The cause that a person can do something about, such as `Connection refused`.
+/// The innermost, actionable cause, such as `Connection refused`.
 fn innermost(error: &(dyn Error + 'static)) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
@@ -88,7 +88,7 @@ fn innermost(error: &(dyn Error + 'static)) -> String {
     cause.to_string()
 }
 
-/// The body of an answer, given up when nothing more comes of it.
+/// A response body that fails if no data arrives for `silence`.
 struct Answer {
     body: HttpResponseBody,
     silence: Duration,
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_has_time_for_what_it_carries() {
+    fn request_timeout_grows_with_its_size() {
         let of = |bytes| limit(Duration::from_secs(60), bytes).as_secs();
         assert_eq!(of(0), 60);
         assert_eq!(of(crate::PART_BYTES), 60 + 81);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answer_that_stops_coming_is_given_up_and_one_that_is_there_is_whole() {
+    async fn stalled_response_times_out_and_complete_one_is_read() {
         #[derive(Debug)]
         struct Says(Option<u16>);
         #[async_trait]

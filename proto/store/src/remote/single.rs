@@ -1,5 +1,5 @@
-//! S3, with a request of its own for each object that is deleted. The client asks for a list of objects to be deleted, also if
-//! there is only one, and several stores that speak S3's protocol do not know lists.
+//! An S3 store that deletes each object with its own request. The client always uses bulk deletes, even for one object,
+//! and several S3-compatible stores do not support them.
 
 use async_trait::async_trait;
 use futures::StreamExt;
@@ -16,10 +16,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a signature is valid: clocks may differ by as much.
+/// How long a signature is valid, which is also the tolerated clock skew.
 const VALID: Duration = Duration::from_secs(600);
 
-/// Requests at a time.
+/// Maximum concurrent delete requests.
 const AT_ONCE: usize = 10;
 
 #[derive(Clone, Debug)]
@@ -29,7 +29,7 @@ pub struct Single {
 }
 
 impl Single {
-    /// `http` sends what `store` signs.
+    /// `store` signs the requests, and `http` sends them.
     pub fn new(store: AmazonS3, http: HttpClient) -> Single {
         Single { store: Arc::new(store), http }
     }
@@ -37,7 +37,7 @@ impl Single {
     async fn delete_one(&self, location: &Path) -> Result<()> {
         match self.ask(location).await {
             Ok(()) => Ok(()),
-            // The client's own request is repeated where the store is away, and does without a signature in the URL.
+            // Fall back to the client's bulk delete, which retries if the store is unreachable and needs no signed URL.
             Err(refused) => self.store.delete(location).await.map_err(|_| refused),
         }
     }
@@ -47,7 +47,7 @@ impl Single {
         let url = self.store.signed_url("DELETE".parse().expect("a method"), location, VALID).await?;
         let mut request = HttpRequest::new(HttpRequestBody::empty());
         *request.method_mut() = "DELETE".parse().expect("a method");
-        *request.uri_mut() = url.as_str().parse().map_err(|_| failed("a URL that cannot be asked for".into()))?;
+        *request.uri_mut() = url.as_str().parse().map_err(|_| failed("a URL that cannot be requested".into()))?;
         let answer = self.http.execute(request).await.map_err(|error| failed(Box::new(error)))?;
         let status = answer.status();
         if status.is_success() || status.as_u16() == 404 {
@@ -119,7 +119,7 @@ mod tests {
     use object_store::{ClientOptions, RetryConfig};
     use std::sync::Mutex;
 
-    /// A store that refuses some methods, and what it was asked for.
+    /// A mock store that rejects some methods and records its requests.
     #[derive(Clone, Debug)]
     struct Refuses(&'static str, Arc<Mutex<Vec<String>>>);
 

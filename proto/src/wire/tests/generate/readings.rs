@@ -1,4 +1,4 @@
-//! Random operators for the readings of sensors.
+//! Random time-series operators.
 
 use super::Generator;
 use crate::plan::*;
