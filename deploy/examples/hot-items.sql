@@ -1,5 +1,5 @@
 -- The auctions with the most bids in each window of 10 s that slides by 2 s, over a million generated events (Nexmark's
--- query 5). Run it by `efctl run` or `efctl submit` with -D out=DIRECTORY, an absolute path that all workers see.
+-- query 5). Run it with `efctl run` or `efctl submit` with -D out=DIRECTORY, an absolute path that all workers can access.
 CREATE TABLE bid (
   auction BIGINT,
   bidder BIGINT,

@@ -1,5 +1,5 @@
-# Each test has an hour without the fault, in some with a short disturbance, and then the fault. No alert may fire in that hour, and
-# afterwards only the one.
+# Each test runs an hour without the fault, sometimes with a brief disturbance, and then injects the fault. No alert may fire in
+# that hour, and only the expected one afterwards.
 rule_files: [alerts.yml]
 tests:
   - interval: 1m
@@ -23,7 +23,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 125m
         exp_samples: [{labels: '{alertname="JobRestarts"}', value: 1}]
-  # The third restart comes while the alert fires for a job that waits.
+  # The third restart happens while the alert is already firing for the stalled job.
   - interval: 1m
     input_series:
       - {series: 'edgeflow_job_waiting{name="a", for="failure"}', values: 1x30}

@@ -1,5 +1,5 @@
-# Alerts for EdgeFlow. The scrape job must be called `edgeflow`. Each alert says what it means, what to look at, and what mends it;
-# words in capitals are for the reader to fill in. `promtool test rules alerts.test.yml` runs their tests.
+# Alerts for EdgeFlow. The scrape job must be called `edgeflow`. Annotations give each alert's meaning (`description`), what
+# to check (`look`) and the fix (`mend`); words in capitals are placeholders. Test with `promtool test rules alerts.test.yml`.
 groups:
   - name: edgeflow
     rules:
@@ -8,14 +8,14 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "The coordinator at {{ $labels.instance }} does not answer Prometheus"
+          summary: "Prometheus cannot scrape the coordinator at {{ $labels.instance }}"
           description: >-
-            Its process has ended, its machine is away, or Prometheus's token or certificate is not valid. Jobs go on, but
-            complete no checkpoint and so publish no exactly-once results.
+            The process has exited, the machine is unreachable, or Prometheus's token or certificate is invalid. Jobs keep
+            running, but complete no checkpoints and so commit no exactly-once results.
           look: >-
-            `systemctl status edgeflow` and its log on that machine; the last error of this target in Prometheus.
+            Check `systemctl status edgeflow` and the log on that machine, and this target's last error in Prometheus.
           mend: >-
-            Start the coordinator again with its data directory. For a refused scrape, give Prometheus the token of `efctl
+            Restart the coordinator with its data directory. If the scrape is rejected, give Prometheus a token from `efctl
             token create --role viewer --name prometheus`.
 
       - alert: JobFailed
@@ -23,202 +23,208 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Job {{ $labels.name }} has failed for good"
+          summary: "Job {{ $labels.name }} has failed permanently"
           description: >-
             Its restart strategy allows no more restarts. It reads and writes nothing.
           look: >-
-            `efctl why` names the cause. The job's page has it under Failures and logs.
+            `efctl why` shows the cause, as does the job's "Failures and logs" tab in the web UI.
           mend: >-
-            Mend the cause, then submit the job again from its last checkpoint; `efctl why` prints that command.
+            Fix the cause, then resubmit the job from its last checkpoint; `efctl why` prints that command.
 
       - alert: JobRestarts
-        # Both sides have the same labels, so that the alert goes on when one takes the place of the other.
+        # Both sides have the same labels, so that the alert keeps firing when one replaces the other.
         expr: increase(edgeflow_job_restarts_total[15m]) > 2 or max without (for) (edgeflow_job_waiting{for="failure"}) == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Job {{ $labels.name }} fails again and again"
+          summary: "Job {{ $labels.name }} keeps restarting"
           description: >-
-            Each start ends with an error: often a row that cannot be read, or a state store that lacks its files. No results
-            come.
+            Every attempt fails, often because of an unparsable row or files missing from the state store. The job produces no
+            results.
           look: >-
-            `efctl why` names the cause. The job's page has it under Failures and logs.
+            `efctl why` shows the cause, as does the job's "Failures and logs" tab in the web UI.
           mend: >-
-            Mend the row where it lies, or give its table an 'error.table', which keeps such rows: `efctl submit FILE
-            --replace JOB`, or Edit on its page. Restore a deleted bucket from its backup.
+            Fix the row at its source, or give its table an 'error.table' to divert such rows: `efctl submit FILE --replace
+            JOB`, or Edit in the web UI. Restore a deleted bucket from its backup.
 
       - alert: JobWaitsForSlots
         expr: edgeflow_job_waiting{for="workers"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Job {{ $labels.name }} does not start"
+          summary: "Job {{ $labels.name }} cannot be scheduled"
           description: >-
             No worker has enough free slots in the tier that the job needs.
           look: >-
-            `efctl why` and `efctl get workers`. The job's page lists each worker with its reason.
+            Run `efctl why` and `efctl get workers`. The web UI shows why each worker cannot run the job.
           mend: >-
-            Start another worker, end a job that is not needed, or use fewer subtasks: `efctl rescale JOB -p 1`.
+            Start another worker, stop an unneeded job, or lower the parallelism: `efctl rescale JOB -p 1`.
 
       - alert: JobWaitsForDisk
         expr: edgeflow_job_waiting{for=~"disk|room"} == 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Job {{ $labels.name }} waits for room on a disk"
+          summary: "Job {{ $labels.name }} is waiting for disk space"
           description: >-
-            A disk is full, or a log of waiting rows has reached its size. Nothing is lost, and no results come.
+            A disk is full, or a log of buffered rows has reached its size limit. Nothing is lost, but the job produces no
+            results.
           look: >-
-            `efctl why` says which of the two it is; `du` on that machine shows what fills a disk.
+            `efctl why` shows which case applies; `du` on that machine shows what fills the disk.
           mend: >-
-            Make room there: remove what is not EdgeFlow's, or `efctl savepoint dispose ID`. The job goes on by itself.
+            Free some space: remove files that are not EdgeFlow's, or run `efctl savepoint dispose ID`. The job resumes
+            automatically.
 
       - alert: JobWaitsForServer
         expr: edgeflow_job_waiting{for="server"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Job {{ $labels.name }} waits for a server"
+          summary: "Job {{ $labels.name }} is waiting for a server"
           description: >-
-            A broker, a database, a web service or the state store is away or refuses.
+            A broker, database, web service or the state store is unreachable or rejects requests.
           look: >-
             `efctl why` names the server and its error.
           mend: >-
-            Start that server, or mend its address or password. The job goes on by itself.
+            Start that server, or correct its address or password. The job resumes automatically.
 
       - alert: CheckpointsStale
         expr: edgeflow_job_waiting{for="checkpoint"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Job {{ $labels.name }} completes no checkpoint"
+          summary: "Job {{ $labels.name }} is not completing checkpoints"
           description: >-
-            Its checkpoints fail or take far longer than usual. Exactly-once sinks publish nothing, and a restart would
-            repeat much.
+            Its checkpoints fail or take far longer than usual. Exactly-once sinks commit nothing, and a restart would
+            reprocess a lot of input.
           look: >-
-            `efctl why`. The job's page shows under Checkpoints which step of which task takes the time.
+            Run `efctl why`. The job's Checkpoints tab in the web UI shows which phase of which task is slow.
           mend: >-
-            If the state store fails, bring it back. If a slow operator holds the barrier, mend that bottleneck.
+            If the state store is failing, repair it. If a slow operator delays the barrier, fix that bottleneck.
 
       - alert: CheckpointsFail
         expr: increase(edgeflow_job_checkpoints_failed_total[15m]) > 2
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Checkpoints of job {{ $labels.name }} fail"
+          summary: "Checkpoints of job {{ $labels.name }} are failing"
           description: >-
-            They take longer than their timeout, or the state store refuses them.
+            They time out, or the state store rejects them.
           look: >-
-            `efctl why` and `efctl get checkpoints JOB` have the reason.
+            `efctl why` and `efctl get checkpoints JOB` show the reason.
           mend: >-
-            Mend the bottleneck that holds the barrier, or make the store writable again.
+            Fix the bottleneck that delays the barrier, or make the store writable again.
 
       - alert: EventTimeStands
         expr: edgeflow_job_waiting{for="event_time"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Job {{ $labels.name }} holds results back"
+          summary: "The watermark of job {{ $labels.name }} is stalled"
           description: >-
-            Rows come, but windows or joins wait for a table that is silent.
+            Rows are arriving, but windows or joins are waiting for an idle table.
           look: >-
-            `efctl why` names that table, and its site.
+            `efctl why` names that table and its site.
           mend: >-
-            Bring the silent source back, or give its table a 'scan.watermark.idle-timeout'.
+            Restore the idle source, or set 'scan.watermark.idle-timeout' on its table.
 
       - alert: JobHasBottleneck
         expr: edgeflow_finding{kind="bottleneck"}
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "An operator limits job {{ $labels.name }}"
+          summary: "An operator is the bottleneck of job {{ $labels.name }}"
           description: >-
-            One operator works all the time, and those before it wait. That is normal only while the job catches up.
+            One operator is always busy and backpressures its upstream operators. This is normal only while the job catches
+            up.
           look: >-
-            `efctl why` and the graph on the job's page name the operator.
+            `efctl why` and the job graph in the web UI name the operator.
           mend: >-
-            For a sink or a lookup, look at its server. Else give the job more subtasks; `efctl why` prints that command.
+            For a sink or lookup, check its server. Otherwise increase the parallelism; `efctl why` prints that command.
 
       - alert: JobIsSkewed
         expr: edgeflow_finding{kind="skew", severity="warning"}
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "One subtask limits job {{ $labels.name }}"
+          summary: "One subtask is the bottleneck of job {{ $labels.name }}"
           description: >-
-            Most rows have the same key, so one subtask does the work of all. More subtasks for the whole job do not help.
+            Most rows have the same key, so one subtask does nearly all the work. Increasing the job's parallelism does not
+            help.
           look: >-
-            `efctl why` names the subtask and the key's columns. Results on the job's page shows rows of its input to the role
-            operator.
+            `efctl why` names the subtask and the key columns. With the operator role, the job's Results tab in the web UI
+            shows sample input rows.
           mend: >-
-            If a sink is slow, give it a parallelism of its own; `efctl why` prints that command. Else add a column to the key,
-            or filter the hot key out if nobody needs its rows: `efctl submit FILE --replace JOB`. Both change the results.
+            If a sink is slow, give it its own parallelism; `efctl why` prints that command. Otherwise add a column to the
+            key, or filter out the hot key if its rows are not needed: `efctl submit FILE --replace JOB`. Both change the
+            results.
 
       - alert: SourceFallsBehind
         expr: min_over_time(edgeflow_operator_waiting_rows[15m]) > 100000 or min_over_time(edgeflow_operator_waiting_bytes[15m]) > 10e6
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.operator }} of job {{ $labels.name }} does not keep up"
+          summary: "{{ $labels.operator }} of job {{ $labels.name }} is falling behind"
           description: >-
-            Much input waits to be read. Results are late, and the input may expire before it is read.
+            The source has a large backlog. Results are delayed, and input may expire before it is read.
           look: >-
-            `efctl why` names what holds the job up.
+            `efctl why` names the bottleneck.
           mend: >-
-            Mend that bottleneck, or give the job more subtasks: `efctl rescale JOB -p 4`.
+            Fix that bottleneck, or increase the parallelism: `efctl rescale JOB -p 4`.
 
       - alert: RowsAreLost
         expr: edgeflow_finding{kind="losses"}
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Job {{ $labels.name }} leaves rows out"
+          summary: "Job {{ $labels.name }} is dropping rows"
           description: >-
-            Rows cannot be read, come too late for their windows, or are refused by a table.
+            Rows cannot be parsed, arrive too late for their windows, or are rejected by a sink.
           look: >-
             `efctl why` counts them and quotes the first bad row.
           mend: >-
-            Mend the sender or the table's format, or allow more disorder. An 'error.table' or a 'late.table' keeps such
-            rows.
+            Fix the producer or the table's format, or increase the watermark delay. An 'error.table' or 'late.table' keeps
+            such rows.
 
       - alert: WorkerLost
         expr: edgeflow_finding{kind="worker_lost"}
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Worker {{ $labels.name }} does not report"
+          summary: "Worker {{ $labels.name }} has stopped sending heartbeats"
           description: >-
-            Its process or its machine is away. Its tasks have moved to other workers if these have room.
+            Its process or machine is down or unreachable. Its tasks have moved to other workers, if those have free slots.
           look: >-
-            `efctl why`, and the log on that machine.
+            Check `efctl why` and the log on that machine.
           mend: >-
-            Start it again. If it is gone for good, `efctl cordon WORKER` ends this alert.
+            Restart the worker. If it is permanently gone, `efctl cordon WORKER` resolves this alert.
 
       - alert: SiteAway
         expr: edgeflow_site_up == 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "Site {{ $labels.site }} is away"
+          summary: "Site {{ $labels.site }} is offline"
           description: >-
-            It has no link or no power. If it runs, its rows wait there; windows in the cloud may wait for them.
+            It has lost its connection or its power. If it is running, it buffers its rows; windows in the cloud may be
+            waiting for them.
           look: >-
-            `efctl why` and `efctl get sites` say since when, and how long its room lasts.
+            `efctl why` and `efctl get sites` show since when, and how long its buffer space will last.
           mend: >-
-            Bring its link back. Only if it will never come back: `efctl delete site SITE`.
+            Restore its connection. Only if it will never return, run `efctl delete site SITE`.
 
       - alert: SiteDiskFills
         expr: edgeflow_finding{kind="site_disk"}
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The disk of site {{ $labels.name }} fills"
+          summary: "The disk of site {{ $labels.name }} is filling up"
           description: >-
-            It has room for less than six hours of rows, or has none left. Then its job waits, or drops the oldest rows.
+            It has space for less than six hours of rows, or none. When it is full, its job blocks or drops the oldest rows.
           look: >-
-            `efctl why` and `efctl describe site SITE`.
+            Run `efctl why` and `efctl describe site SITE`.
           mend: >-
-            Bring its link back, make room on its disk, or give the table a greater 'offline.max-size'.
+            Restore its connection, free disk space there, or increase the table's 'offline.max-size'.
 
       - alert: CoordinatorDiskFills
         expr: edgeflow_finding{kind="disk", about="coordinator"}
@@ -227,11 +233,11 @@ groups:
         annotations:
           summary: "The disk of the coordinator at {{ $labels.instance }} is nearly full"
           description: >-
-            When it is full, no job completes a checkpoint.
+            When it is full, no job can complete a checkpoint.
           look: >-
-            `efctl why`, and `df` on that machine.
+            Run `efctl why`, and `df` on that machine.
           mend: >-
-            Make room. Savepoints that nobody needs go by `efctl savepoint dispose ID`; delete nothing else in the data
+            Free some space. Remove unneeded savepoints with `efctl savepoint dispose ID`; delete nothing else in the data
             directory.
 
       - alert: CertificateEnds
@@ -239,38 +245,38 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.about }} {{ $labels.name }} ends or has ended"
+          summary: "The certificate of {{ $labels.about }} {{ $labels.name }} expires soon or has expired"
           description: >-
             It was not renewed: its machine is off, cannot reach the coordinator, or has a wrong clock.
           look: >-
-            `efctl why` and `efctl get members`.
+            Run `efctl why` and `efctl get members`.
           mend: >-
-            Start that machine, bring its link back, and set its clock; it renews by itself. If it is gone for good, `efctl why`
-            prints the command that revokes it. Replace the file of a certificate of your own.
+            Start that machine, restore its connection and set its clock; it then renews automatically. If it is permanently
+            gone, `efctl why` prints the command to revoke it. If you supplied the certificate, replace its file.
 
       - alert: CallsRefused
         expr: increase(edgeflow_coordinator_refused_calls_total[10m]) > 5
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The coordinator at {{ $labels.instance }} refuses calls"
+          summary: "The coordinator at {{ $labels.instance }} is rejecting requests"
           description: >-
-            A person, a script or a machine keeps calling with a token that is wrong, has expired or was revoked.
+            A user, script or machine keeps sending a token that is invalid, expired or revoked.
           look: >-
-            `efctl why` names the caller's address and the reason; `efctl token list` has the valid tokens.
+            `efctl why` shows the client's address and the reason; `efctl token list` shows the valid tokens.
           mend: >-
-            Give the caller a new token with the role of its old one, such as `efctl token create --role viewer`. Block an
-            address that nobody knows.
+            Give the client a new token with its previous role, such as `efctl token create --role viewer`. Block unknown
+            addresses.
 
       - alert: VersionsDiffer
         expr: edgeflow_finding{kind="versions"}
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "An upgrade is half done"
+          summary: "An upgrade is incomplete"
           description: >-
-            Workers or sites run another version than the coordinator. New features may not work there.
+            Workers or sites run a different version than the coordinator. New features may not work there.
           look: >-
-            `efctl why` and `efctl get workers -o wide`.
+            Run `efctl why` and `efctl get workers -o wide`.
           mend: >-
             Install the same version on each of them: `efctl drain WORKER`, restart it, then `efctl uncordon WORKER`.

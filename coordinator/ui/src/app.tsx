@@ -1,4 +1,4 @@
-// The frame of the page: navigation, login, the state of the connection, and the view that the address names.
+// The application shell: navigation, login, connection status, and the view for the current URL.
 
 import "uplot/dist/uPlot.min.css";
 import "./style/base.css";
@@ -39,7 +39,7 @@ function View({ place }: { place: string[] }): JSX.Element {
   if (section === "sites") return name ? <Site name={name} /> : <Sites />;
   if (section === "models") return name ? <Model name={name} /> : <Models />;
   if (section === "sql") return <Sql replaces={name} />;
-  return <Title text="There is no such page" />;
+  return <Title text="Page not found" />;
 }
 
 function App(): JSX.Element {
@@ -48,7 +48,7 @@ function App(): JSX.Element {
   const view = place.slice(0, 2).join("/");
   const shown = useRef(view);
   useEffect(() => {
-    // Keyboard and screen reader go on at the beginning of a new view.
+    // Move keyboard and screen reader focus to the start of a new view.
     if (shown.current !== view) {
       main.current?.focus({ preventScroll: true });
       window.scrollTo(0, 0);
@@ -98,8 +98,8 @@ function App(): JSX.Element {
         <div role="status">
           {lost !== null && who !== null && (
             <Note severity="critical">
-              The coordinator has not answered since {moment(lost)} UTC. The figures below are from then. Jobs go on
-              without it, and this page tries again.
+              The coordinator has not responded since {moment(lost)} UTC, so the data below is stale. Jobs keep running
+              without it. Reconnecting…
             </Note>
           )}
         </div>

@@ -1,4 +1,4 @@
-// Loads the editor's file.
+// Loads the editor bundle on demand.
 
 export type EditorModule = typeof import("./editor");
 

@@ -1,4 +1,4 @@
-// The SQL editor. It is a file of its own, which the page loads when the editor is opened.
+// The SQL editor. It is a separate bundle, loaded when the editor is opened.
 
 import { defaultKeymap, history, historyKeymap } from "@codemirror/commands";
 import { SQLDialect, StandardSQL } from "@codemirror/lang-sql";
@@ -11,9 +11,9 @@ import type { Refusal } from "./api/client";
 export { diffLines } from "diff";
 
 export interface Editor {
-  /** Underlines the place of an error; null: there is none. */
+  /** Underlines an error's position; null clears the underline. */
   mark(error: Refusal | null): void;
-  /** Puts the cursor at the place of an error. */
+  /** Moves the cursor to an error's position. */
   goTo(error: Refusal): void;
   destroy(): void;
 }
@@ -40,7 +40,7 @@ const colours = HighlightStyle.define([
   { tag: tags.comment, color: "var(--muted)", fontStyle: "italic" },
 ]);
 
-/** The range of an error's place. The planner counts characters, and the editor units of UTF-16. */
+/** Converts an error's position to a range. The planner counts characters, the editor UTF-16 code units. */
 function range(view: EditorView, { line, column, width }: NonNullable<Refusal["place"]>): { from: number; to: number } {
   const { from, text } = view.state.doc.line(Math.min(Math.max(line, 1), view.state.doc.lines));
   const offset = (characters: number): number => from + [...text].slice(0, characters).join("").length;

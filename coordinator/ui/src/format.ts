@@ -1,4 +1,4 @@
-// Numbers and times as people read them. A value that is not measured is a dash, never 0.
+// Formats numbers and times for display. A missing value is shown as a dash, never as 0.
 
 import { now } from "./api/stream";
 
@@ -19,7 +19,7 @@ const known =
 export const count = known((value) => scaled(value, ["", " k", " M", " G", " T"]));
 export const rate = known((value) => `${count(value)}/s`);
 export const size = known((value) => scaled(value, [" B", " kB", " MB", " GB", " TB"]));
-/** From a share between 0 and 1. */
+/** Formats a ratio between 0 and 1. */
 export const percent = known((value) => `${Math.round(value * 100)} %`);
 
 export const duration = known((ms) => {
@@ -30,7 +30,7 @@ export const duration = known((ms) => {
   return ms < 172_800_000 ? `${Math.round(ms / 3_600_000)} h` : `${Math.round(ms / 86_400_000)} days`;
 });
 
-/** The time since then, in whole seconds at least. 0 stands for never. */
+/** The time elapsed since `atMs`, rounded to seconds or coarser. 0 means never. */
 export function age(atMs: Known): string {
   if (!atMs) return NOTHING;
   const seconds = Math.max(Math.floor((now() - atMs) / 1000), 0);
@@ -39,7 +39,7 @@ export function age(atMs: Known): string {
 
 export const ago = (atMs: Known): string => (atMs ? `${age(atMs)} ago` : NOTHING);
 
-/** In UTC, as all messages of EdgeFlow have it. */
+/** Formats a timestamp in UTC, like all EdgeFlow messages. */
 export function moment(atMs: Known): string {
   const date = new Date(atMs ?? Number.NaN);
   return atMs && !Number.isNaN(date.getTime())

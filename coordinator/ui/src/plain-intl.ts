@@ -1,5 +1,5 @@
-// The build puts these in the place of the two parts of Intl that uPlot makes while it loads. Those take longer than the rest of the
-// page's start, and the charts format their own numbers and times.
+// The build substitutes these stubs for the two Intl classes that uPlot instantiates on load. Those take longer than the rest of
+// the UI's startup, and the charts format their own numbers and times.
 
 export class PlainNumbers {
   format = String;

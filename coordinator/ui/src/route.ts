@@ -1,4 +1,4 @@
-// The page's place is the part of its address behind `#`, so that a reload and a link lead to the same view.
+// The current route is the URL fragment, so reloads and links open the same view.
 
 import { Signal } from "./signal";
 

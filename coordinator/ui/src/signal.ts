@@ -1,4 +1,4 @@
-// A value outside of the components, which render again when it changes.
+// An observable value. Components that use it re-render when it changes.
 
 import { useLayoutEffect, useState } from "preact/hooks";
 
@@ -12,7 +12,7 @@ export class Signal<T> {
     for (const listener of this.listeners) listener(value);
   }
 
-  /** Returns the function that ends the listening. */
+  /** Returns a function that unsubscribes. */
   listen(listener: (value: T) => void): () => void {
     this.listeners.add(listener);
     return () => this.listeners.delete(listener);

@@ -1,4 +1,4 @@
-// What the browser keeps over a reload. A browser may refuse storage; the page then works without.
+// Values that survive a reload. If the browser denies storage, the UI works without it.
 
 type Place = "localStorage" | "sessionStorage";
 

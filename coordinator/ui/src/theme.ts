@@ -1,4 +1,4 @@
-// Light or dark: as the system says, unless the user has chosen.
+// The light or dark theme. Follows the system setting unless the user has chosen one.
 
 import { Signal } from "./signal";
 import { store, stored } from "./storage";

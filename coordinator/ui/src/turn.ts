@@ -1,4 +1,4 @@
-// Parts that are costly to make, such as a chart or the layout of a graph, start one after the other, each in a frame of its own.
+// Renders expensive components, such as charts and graph layouts, one at a time, each in its own frame.
 
 import { useEffect, useState } from "preact/hooks";
 
@@ -6,7 +6,7 @@ let queue = Promise.resolve();
 
 const painted = (): Promise<void> => new Promise((done) => requestAnimationFrame(() => setTimeout(done)));
 
-/** False until the component's turn has come. It queues for one as soon as `isWanted` holds. */
+/** False until the component's turn has come. The component is queued as soon as `isWanted` is true. */
 export function useTurn(isWanted = true): boolean {
   const [hasCome, setHasCome] = useState(false);
   useEffect(() => {

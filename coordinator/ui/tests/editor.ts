@@ -1,4 +1,4 @@
-// A new user's first job, by keyboard alone: an error in its place, a preview, the rows, another text, a savepoint, the end.
+// A new user's first job, by keyboard alone: an underlined error, a preview, the rows, a replacement, a savepoint, the end.
 
 import assert from "node:assert/strict";
 import type { JobGraph, Overview } from "../src/api/types";
@@ -62,7 +62,7 @@ export async function editor(stage: Stage): Promise<void> {
   await stage.sees("2 of 2 ready");
   await stage.check("workers");
   await stage.use("link", "w1");
-  await stage.sees("Address for rows");
+  await stage.sees("Data address");
   await stage.check("worker");
   await stage.use("link", "Overview");
   await stage.use("link", "rooms");

@@ -50,14 +50,14 @@ export async function fleet(stage: Stage): Promise<void> {
   await stage.ask("cut");
   const first = page.locator(".findings li").first();
   await timed("the site is named after", () =>
-    first.getByText(/Site plant-a has been away .* its disk fills/).waitFor(),
+    first.getByText(/Site plant-a has been offline .* its disk fills/).waitFor(),
   );
   await stage.check("job-site");
   await staysText("sites", markup);
   await stage.sees("1 of 2 connected");
   await stage.check("sites");
   await stage.use("link", "plant-a");
-  await stage.sees("as the site has reported last");
+  await stage.sees("as last reported by the site");
   await stage.check("site");
 
   const { operators } = await stage.api<JobGraph>("jobs/meters/graph");

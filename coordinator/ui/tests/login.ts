@@ -21,7 +21,7 @@ export async function login(stage: Stage): Promise<void> {
   await logIn(operator, other);
   await stage.sees("secret", other);
   await logIn(viewer);
-  await stage.sees("Rows are shown to the role operator");
+  await stage.sees("Viewing rows requires the operator role");
   assert.equal(await page.getByRole("button", { name: "Cancel job" }).count(), 0);
   await page.reload();
   await stage.use("link", "Overview");

@@ -24,12 +24,12 @@ export async function tabs(stage: Stage): Promise<void> {
   // The newest point may not be in the file yet.
   const before = (await points()).slice(0, -1);
   await stage.ask("kill");
-  for (const page of pages) await stage.sees("The coordinator has not answered since", page);
+  for (const page of pages) await stage.sees("The coordinator has not responded since", page);
   assert.ok(await newest(stage.page), "the rows stay on the page");
   await stage.picture("lost-light");
-  await timed("all tabs go on after", async () => {
+  await timed("all tabs resume after", async () => {
     await stage.ask("start");
-    for (const page of pages) await page.getByText("has not answered").waitFor({ state: "detached" });
+    for (const page of pages) await page.getByText("has not responded").waitFor({ state: "detached" });
   });
   await Promise.all(pages.map(lives));
   assert.deepEqual((await points()).slice(0, before.length), before, "the charts outlive the coordinator");

@@ -1,4 +1,4 @@
-// The two boards for Grafana. A test runs each of their queries against a real Prometheus.
+// The two Grafana dashboards. A test runs each of their queries against a real Prometheus.
 
 type Query = [expression: string, legend: string];
 
@@ -88,14 +88,14 @@ const cluster = board(
     stat("Jobs running", "none", 'sum(edgeflow_jobs{state="RUNNING"})'),
     stat("Workers ready", "none", "sum(edgeflow_worker_up)"),
     stat("Slots free", "none", "sum(edgeflow_slots_free)"),
-    stat("Sites away", "none", "count(edgeflow_site_up == 0) or vector(0)"),
+    stat("Sites offline", "none", "count(edgeflow_site_up == 0) or vector(0)"),
     stat("Critical findings", "none", 'count(edgeflow_finding{severity="critical"}) or vector(0)'),
     stat(
-      "Next certificate ends in",
+      "Next certificate expires in",
       "s",
       "min(edgeflow_member_certificate_expiry_seconds or edgeflow_coordinator_certificate_expiry_seconds) - time()",
     ),
-    table("Needs attention: `efctl why` has the mends", "max by (severity, about, name, kind) (edgeflow_finding)"),
+    table("Needs attention: `efctl why` suggests fixes", "max by (severity, about, name, kind) (edgeflow_finding)"),
     chart("Rows read, busiest jobs", "rps", [
       `topk(10, sum by (name) (${rate("edgeflow_job_rows_in_total")}))`,
       "{{name}}",
@@ -105,7 +105,7 @@ const cluster = board(
       "topk(10, max by (name) (edgeflow_job_last_checkpoint_age_seconds))",
       "{{name}}",
     ]),
-    chart("Workers: processor cores", "none", ["topk(10, edgeflow_worker_cpu_cores)", "{{worker}}"]),
+    chart("Workers: CPU cores", "none", ["topk(10, edgeflow_worker_cpu_cores)", "{{worker}}"]),
     chart("Workers: memory", "bytes", ["topk(10, edgeflow_worker_resident_memory_bytes)", "{{worker}}"]),
     chart(
       "Slots",
@@ -114,16 +114,16 @@ const cluster = board(
       ["sum by (tier) (edgeflow_slots_free)", "{{tier}}: free"],
     ),
     chart("Sites: backlog", "bytes", ["topk(10, edgeflow_site_backlog_bytes)", "{{site}}"]),
-    chart("Sites: age of the oldest waiting row", "s", ["topk(10, edgeflow_site_backlog_age_seconds)", "{{site}}"]),
+    chart("Sites: age of the oldest buffered row", "s", ["topk(10, edgeflow_site_backlog_age_seconds)", "{{site}}"]),
     chart("Sites: least free disk", "bytes", ["bottomk(10, edgeflow_site_free_bytes)", "{{site}}"]),
-    chart("Coordinator: processor cores", "none", [rate("edgeflow_coordinator_cpu_seconds_total"), "cores"]),
+    chart("Coordinator: CPU cores", "none", [rate("edgeflow_coordinator_cpu_seconds_total"), "cores"]),
     chart(
       "Coordinator: memory and free disk",
       "bytes",
       ["edgeflow_coordinator_resident_memory_bytes", "memory"],
       ["edgeflow_coordinator_disk_free_bytes", "free disk"],
     ),
-    chart("Replicated log: time of a synced write", "s", [
+    chart("Replicated log: synced write latency", "s", [
       `${rate("edgeflow_raft_sync_seconds_total")} / ${rate("edgeflow_raft_synced_writes_total")}`,
       "mean",
     ]),
@@ -157,17 +157,17 @@ const job = board(
     stat("Rows read", "rps", `sum(${rate(ofJob("job_rows_in_total"))})`),
     stat("Rows written", "rps", `sum(${rate(ofJob("job_rows_out_total"))})`),
     stat("Busiest subtask", "percentunit", `max(${ofJob("operator_busiest_subtask_ratio")})`),
-    stat("Event time behind", "s", `max(${ofJob("job_event_time_lag_seconds")})`),
-    stat("Last checkpoint ago", "s", `min(${ofJob("job_last_checkpoint_age_seconds")})`),
-    stat("Restarts in this time", "none", `round(sum(increase(${ofJob("job_restarts_total")}[$__range])))`),
+    stat("Event-time lag", "s", `max(${ofJob("job_event_time_lag_seconds")})`),
+    stat("Last checkpoint age", "s", `min(${ofJob("job_last_checkpoint_age_seconds")})`),
+    stat("Restarts in time range", "none", `round(sum(increase(${ofJob("job_restarts_total")}[$__range])))`),
     chart("Busiest subtask of each task", "percentunit", level("busiest_subtask_ratio")),
     chart("Blocked subtasks of each task", "none", byOperator("blocked_seconds_total")),
-    chart("The job waits for", "none", [`max by (for) (${ofJob("job_waiting")})`, "{{for}}"]),
+    chart("Stall reason", "none", [`max by (for) (${ofJob("job_waiting")})`, "{{for}}"]),
     chart("Rows into each operator", "rps", byOperator("rows_in_total")),
-    chart("Rows that wait for sources", "none", level("waiting_rows")),
-    chart("Event time behind the clock", "s", level("event_time_lag_seconds")),
+    chart("Source backlog (rows)", "none", level("waiting_rows")),
+    chart("Event-time lag by operator", "s", level("event_time_lag_seconds")),
     chart(
-      "Checkpoint: time",
+      "Checkpoint: duration",
       "s",
       last("duration_seconds", "all"),
       last("alignment_seconds", "align"),
@@ -178,7 +178,7 @@ const job = board(
     chart("Failed checkpoints", "ops", [`sum(${rate(ofJob("job_checkpoints_failed_total"))})`, "failed"]),
     chart("State in the last checkpoint", "bytes", level("state_bytes")),
     chart("State in memory", "bytes", level("memory_bytes")),
-    chart("Rows that reach no result", "rps", lost("late"), lost("bad"), lost("dropped"), lost("lost")),
+    chart("Late, bad, dropped and lost rows", "rps", lost("late"), lost("bad"), lost("dropped"), lost("lost")),
   ],
 );
 

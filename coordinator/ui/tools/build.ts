@@ -1,4 +1,4 @@
-// Builds all files that are committed although they are made of others: the page, the OpenAPI file, and Grafana's boards.
+// Builds all generated files that are committed: the web UI, the OpenAPI file and the Grafana dashboards.
 
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { gzipSync } from "node:zlib";
@@ -6,7 +6,7 @@ import { buildSync } from "esbuild";
 import { BOARDS } from "./boards";
 import { describeApi } from "./openapi";
 
-/** The whole page, compressed. */
+/** Size limit of the whole compressed UI. */
 const BYTES_MAX = 400_000;
 
 const read = (path: string): string => readFileSync(path, "utf8");
@@ -48,5 +48,5 @@ for (const [name, board] of Object.entries(BOARDS)) {
 
 const sizes = ["index.html", "app.js", "app.css", "editor.js"].map((name) => gzipSync(read(`dist/${name}`)).length);
 const bytes = sizes.reduce((sum, size) => sum + size);
-console.log(`the page has ${bytes} bytes compressed, of which the editor has ${sizes[3]}`);
-if (bytes > BYTES_MAX) throw new Error(`at most ${BYTES_MAX} bytes are accepted`);
+console.log(`the web UI is ${bytes} bytes compressed, including ${sizes[3]} for the editor`);
+if (bytes > BYTES_MAX) throw new Error(`the web UI exceeds the limit of ${BYTES_MAX} bytes`);

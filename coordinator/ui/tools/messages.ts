@@ -1,5 +1,5 @@
 // The messages of the gRPC services, read from their .proto files, as JSON Schema and as TypeScript. The HTTP API sends them as serde
-// writes them: every field is there, and one that is absent is null.
+// writes them: every field is present, and an unset one is null.
 
 import protobuf from "protobufjs";
 

@@ -1,12 +1,12 @@
-// The OpenAPI file, and the page's types of the same messages.
+// Generates the OpenAPI file, and the UI's TypeScript types for the same messages.
 
 import { interfaceOf, messages, reference, type Schema, schemaOf } from "./messages";
 import { ROUTES, type Route } from "./routes";
 
 const STREAM = `Server-sent events, one a second: \`{"now_ms": …, "topics": {"overview": {"value": …}}}\`. A topic is the path of a GET \
-route below /api/v1. It comes first as \`value\`, then as \`patch\` when it has changed, or as \`error\`. In a patch \`[x]\` replaces a \
-value by x, \`[]\` removes it, and an object has the patches of the fields or array elements that have changed. The stream may end at \
-any time; the next one begins with whole values. Only three streams with the same \`browser\` stay open, and a further one ends after \
+route under /api/v1. It is sent first as \`value\`, then as \`patch\` when it changes, or as \`error\`. In a patch, \`[x]\` replaces a \
+value with x, \`[]\` removes it, and an object holds the patches of the changed fields or array elements. The stream may end at \
+any time; the next one starts with full values. At most three streams with the same \`browser\` stay open; any further one ends after \
 its first event.`;
 
 const text = { type: "string" };
@@ -19,7 +19,7 @@ const ERROR: Schema = {
     message: text,
     place: {
       type: "object",
-      description: "Only for an error in SQL: its place, counted from 1, and its length in characters.",
+      description: "Only for SQL errors: the 1-based position, and the length in characters.",
       properties: { line: integer, column: integer, width: integer },
     },
   },
@@ -58,8 +58,8 @@ function operation({ method, path, role, summary, answer, body }: Route): Schema
     parameters,
     requestBody: body && { required: true, content: json(reference(body)) },
     responses: {
-      200: { description: "Done", content },
-      default: { description: "Refused", content: json(reference("Error")) },
+      200: { description: "Success", content },
+      default: { description: "Error", content: json(reference("Error")) },
     },
   };
 }
@@ -69,8 +69,8 @@ export function describeApi(version: string): { openapi: string; types: string }
   const paths: Record<string, Schema> = {};
   for (const route of ROUTES) paths[route.path] = { ...paths[route.path], [route.method]: operation(route) };
   const description =
-    "A request may leave out any field, and one that names a job in its path ignores the field `job`. An answer has all fields. " +
-    "Its header X-Request-Id is also in the log and in the record of changes.";
+    "All request fields are optional; the field `job` is ignored if the path names a job. A response contains all fields. " +
+    "Its X-Request-Id header also appears in the log and the audit log.";
   const file = {
     openapi: "3.1.0",
     info: { title: "EdgeFlow", version, description },

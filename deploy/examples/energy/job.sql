@@ -1,4 +1,4 @@
--- The energy of a house, from devices that publish what they have: Modbus registers, or a counter in JSON.
+-- Energy use of a house, from devices that publish raw Modbus registers or a JSON counter.
 SET 'table.local-time-zone' = 'Europe/Berlin';
 SET 'execution.checkpointing.interval' = '1 s';
 
@@ -10,11 +10,11 @@ CREATE TABLE messages (
 -- Each device's counter in kWh.
 CREATE VIEW counters AS
 SELECT SPLIT_INDEX(topic, '/', 1) AS device, ts, CASE topic
-  -- Wh in 32 bits, the low word first. It shows 0 once when it starts.
+  -- Wh in 32 bits, low word first. The device reports 0 once at startup.
   WHEN 'house/grid' THEN READ_UINT(registers, 0, 32, 'swapped') / 1e3
   -- Wh in 16 bits: it rolls over every 65.536 kWh.
   WHEN 'house/heat-pump' THEN READ_UINT(registers, 0, 16) / 1e3
-  -- It begins each morning at 0, and is silent at night.
+  -- This counter resets to 0 each morning, and sends nothing at night.
   ELSE yield_today_kwh END AS kwh
 FROM messages;
 
@@ -40,12 +40,12 @@ SELECT CAST(window_start AS DATE) AS `day`,
 FROM TUMBLE(TABLE priced, DESCRIPTOR(ts), INTERVAL '1' DAY)
 GROUP BY window_start, window_end HAVING COUNT(kwh) > 0;
 
--- Register 1 has the power in W; 2 and 3 the temperatures of flow and return in tenths of a degree.
+-- Register 1 holds the power in W; 2 and 3 hold the flow and return temperatures in tenths of a degree.
 CREATE VIEW heat_pump AS
 SELECT ts, READ_UINT(registers, 16, 16) AS watts, (READ_INT(registers, 32, 16) - READ_INT(registers, 48, 16)) / 1e1 AS spread
 FROM messages WHERE topic = 'house/heat-pump';
 
--- Defrosting takes a few minutes; twenty are a fault.
+-- Defrosting takes a few minutes; twenty minutes indicate a fault.
 CREATE TABLE alarms WITH ('connector' = 'filesystem', 'path' = '${out}/alarms', 'format' = 'json') AS
 SELECT * FROM (
   SELECT window_start AS `hour`,

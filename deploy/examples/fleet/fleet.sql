@@ -1,5 +1,5 @@
--- One text for a cloud and its gateways. Each gateway reads its own pumps and writes its own alerts, with or without the cloud;
--- the cloud adds up the pumps of all gateways.
+-- One job for a cloud and its gateways. Each gateway reads its own pumps and writes its own alerts, even while offline;
+-- the cloud aggregates the readings of all gateways.
 SET 'execution.checkpointing.interval' = '1 s';
 
 CREATE TABLE readings (

@@ -1,5 +1,5 @@
--- The job of the devices below a gateway. Each is one small program, which `efctl build` makes of this text. It simulates its
--- motor, and sends the readings that shake to the cloud.
+-- The job for the devices connected to a gateway. `efctl build` compiles it into a standalone binary. Each device simulates
+-- its motor, and sends readings with high vibration to the cloud.
 SET 'execution.checkpointing.interval' = '1 s';
 
 CREATE TABLE vibration (seq BIGINT, mm_per_s DOUBLE, site STRING METADATA VIRTUAL) WITH (

@@ -1,4 +1,4 @@
--- The three busiest departments of each hour, by the counters at their doors, beside the same hour of the day before.
+-- The three busiest departments of each hour, from their door counters, compared with the same hour of the previous day.
 CREATE TABLE visits (door INT, ts TIMESTAMP(3), people INT, WATERMARK FOR ts AS ts - INTERVAL '1' MINUTE)
 WITH ('connector' = 'filesystem', 'path' = '${visits}', 'format' = 'csv');
 

@@ -1,5 +1,5 @@
--- Machines that shook: at least three readings over the limit, the third within ten seconds of the first, and then none for a
--- minute. One row for each such time, when the machine is quiet again.
+-- Detects vibration episodes: at least three readings over the limit, the third within ten seconds of the first, and then
+-- none for a minute. Emits one row per episode, when the machine is quiet again.
 CREATE TABLE vibration (machine STRING, ts TIMESTAMP(3), mm_s DOUBLE, WATERMARK FOR ts AS ts - INTERVAL '2' SECOND)
 WITH ('connector' = 'filesystem', 'path' = '${readings}', 'format' = 'csv');
 

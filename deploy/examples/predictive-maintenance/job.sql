@@ -1,5 +1,5 @@
--- Predictive maintenance: readings from MQTT and Kafka, cleaned, gathered in windows of 5 seconds and 5 minutes, scored by a
--- model; alerts above 0.8 to Kafka, and the last one of each pump to Redis.
+-- Predictive maintenance: cleans readings from MQTT and Kafka, aggregates them in 5-second and 5-minute windows, and scores
+-- them with a model. Alerts with a score above 0.8 go to Kafka, and each pump's latest alert to Redis.
 
 SET 'execution.checkpointing.interval' = '1 s';
 
@@ -20,7 +20,7 @@ CREATE TABLE from_hub (
   'json.ignore-parse-errors' = 'true', 'scan.watermark.idle-timeout' = '10 s'
 );
 
--- A comparison with NULL is not true, so missing readings go too.
+-- A comparison with NULL is not true, so missing readings are also dropped.
 CREATE VIEW clean AS
 SELECT * FROM (SELECT * FROM from_gateway UNION ALL SELECT * FROM from_hub)
 WHERE temperature BETWEEN 0E0 AND 100E0 AND vibration IS NOT NULL;
@@ -59,7 +59,7 @@ CREATE TABLE last_alert (
   'connector' = 'redis', 'url' = 'redis://${redis}', 'mode' = 'hash', 'key.prefix' = 'alert:'
 );
 
--- How each pump has been over five minutes.
+-- A five-minute summary of each pump.
 CREATE TABLE pump_health_5min (
   pump BIGINT, window_start TIMESTAMP(3), readings BIGINT, vib_avg DOUBLE, vib_sd DOUBLE, temp_avg DOUBLE, temp_sd DOUBLE
 ) WITH (

@@ -1,5 +1,5 @@
--- A model that learns in the stream which readings come before a failure. Each reading is scored, and judged half a minute later by
--- what the pump has reported meanwhile. The judged readings teach the next version, and count for the guards of a rollout.
+-- Trains a model in the stream to predict failures. Each reading is scored, and labelled half a minute later from the pump's
+-- failure reports. The labelled readings train the next version, and feed the guards of a rollout.
 
 SET 'execution.checkpointing.interval' = '500 ms';
 
@@ -13,7 +13,7 @@ CREATE TABLE reports (
 
 CREATE VIEW clean AS SELECT * FROM from_gateway WHERE temperature BETWEEN 0E0 AND 100E0 AND vibration IS NOT NULL;
 
--- The first version becomes the champion. Later ones are only registered here; 'rollout' would try each by itself.
+-- The first version becomes the champion. Later ones are only registered here; 'rollout' would roll each out automatically.
 CREATE MODEL failure
 INPUT (vibration DOUBLE, temperature DOUBLE)
 OUTPUT (alerted BOOLEAN, version BIGINT METADATA)
@@ -33,7 +33,7 @@ WITH ('connector' = 'model-guard', 'model' = 'failure');
 INSERT INTO guards
 SELECT version, 1, IF(alerted AND NOT failed, 1, 0), IF(alerted <> failed, 1, 0) FROM judged WHERE version IS NOT NULL;
 
--- How often the learner was right, before it learned from the row.
+-- The learner's accuracy, measured on each row before training on it.
 CREATE TABLE quality (model STRING, accuracy DOUBLE, PRIMARY KEY (model) NOT ENFORCED)
 WITH ('connector' = 'redis', 'url' = 'redis://${redis}', 'mode' = 'hash', 'key.prefix' = 'learner:');
 

@@ -1,4 +1,4 @@
--- A bad version, as people make one: its labels say "healthy" for "failed".
+-- A bad version with a typical mistake: its labels "healthy" and "failed" are swapped.
 
 CREATE TABLE samples (vibration DOUBLE, temperature DOUBLE, failed AS vibration < 3E0) WITH (
   'connector' = 'datagen', 'seed' = '1', 'number-of-rows' = '2000',

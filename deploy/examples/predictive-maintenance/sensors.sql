@@ -1,8 +1,8 @@
--- The factory: twenty pumps say ten times a second how they are. Those with even numbers stand at a gateway and publish to
--- MQTT, the others are wired to a data hub that writes to Kafka. Event time runs ten times as fast as the clock.
+-- The simulated factory: twenty pumps send ten readings per second. Even-numbered pumps publish to MQTT through a gateway;
+-- the others are wired to a data hub that writes to Kafka. Event time runs ten times faster than real time.
 --
--- In every minute of event time, a pump with MOD(minute * 7 + pump * 13, 37) = 0 runs hot and shakes from second 15 on.
--- Three readings in a thousand are nonsense.
+-- In every minute of event time, a pump with MOD(minute * 7 + pump * 13, 37) = 0 overheats and vibrates from second 15 on.
+-- Three readings in a thousand are invalid.
 
 CREATE TABLE raw (
   seq BIGINT,
@@ -38,7 +38,7 @@ SELECT *,
        THEN 0.6E0 + CAST(MOD(second_of_run, 60) - 15 AS DOUBLE) / 50E0 ELSE 0E0 END AS bearing
 FROM raw;
 
--- Sensors give three digits behind the point.
+-- Sensors report three decimal places.
 CREATE VIEW readings AS
 SELECT pump, ts,
   ROUND(2E0 + 0.1E0 * CAST(MOD(pump, 5) AS DOUBLE) + noise_vibration * (0.4E0 + 1.2E0 * bearing) + 1.5E0 * bearing, 3) AS vibration,
@@ -62,7 +62,7 @@ WITH (
 INSERT INTO at_gateway SELECT * FROM readings WHERE MOD(pump, 2) = 0;
 INSERT INTO at_hub SELECT * FROM readings WHERE MOD(pump, 2) = 1;
 
--- Each pump reports once a second whether it has failed: at the end of its half minute of heat.
+-- Each pump reports once a second whether it has failed, which happens after half a minute of overheating.
 CREATE TABLE reports (pump BIGINT, ts TIMESTAMP(3), failed BOOLEAN)
 WITH ('connector' = 'mqtt', 'url' = 'mqtt://${mqtt}', 'topic' = 'factory/reports', 'qos' = '1', 'format' = 'json');
 

@@ -4,7 +4,7 @@ CLANG ?= clang
 
 .PHONY: test
 test: functions.wasm
-	$(EFCTL) run test.sql | LC_ALL=C sort | diff - test.expected && echo "the functions give what test.expected says"
+	$(EFCTL) run test.sql | LC_ALL=C sort | diff - test.expected && echo "the functions give what test.expected lists"
 
 functions.wasm: functions.c edgeflow.h
 	$(CLANG) --target=wasm32 -O2 -mbulk-memory -Wall -Wno-unused-parameter -nostdlib -Wl,--no-entry -Wl,--strip-debug -o $@ functions.c

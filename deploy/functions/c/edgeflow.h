@@ -1,7 +1,7 @@
-// Between functions and EdgeFlow: a call gets columns and returns columns. Leave this file as it is.
+// The interface between user-defined functions and EdgeFlow: a call receives columns and returns columns. Do not edit.
 //
-// A value in a column is as wide as its type: BOOLEAN 1 byte, INT 4, BIGINT 8, FLOAT 4, DOUBLE 8, DATE 4 (days since 1970),
-// TIMESTAMP(3) 8 (milliseconds since 1970). Texts and bytes lie one behind the other, see ef_text.
+// Value widths by type: BOOLEAN 1 byte, INT 4, BIGINT 8, FLOAT 4, DOUBLE 8, DATE 4 (days since 1970),
+// TIMESTAMP(3) 8 (milliseconds since 1970). Strings and bytes are stored contiguously, see ef_text.
 #pragma once
 
 #include <stdbool.h>
@@ -10,8 +10,8 @@
 
 typedef struct {
 	uint32_t values; // Address of the values.
-	uint32_t ends;	 // Of texts: address of rows + 1 places among the values.
-	uint32_t valid;	 // Address of a byte for each row, 0 for NULL; 0: no row is NULL.
+	uint32_t ends;	 // For strings: address of rows + 1 offsets into the values.
+	uint32_t valid;	 // Address of one byte per row (0 means NULL), or 0 if no row is NULL.
 } ef_column;
 
 typedef struct {
@@ -32,13 +32,13 @@ typedef struct {
 // The column at `index` as an array of `type`.
 #define EF_VALUES(type, list, index) ((const type *)(uintptr_t)(list)->column[index].values)
 
-// Ends the job with a message.
+// Fails the job with a message.
 __attribute__((import_module("edgeflow"), import_name("fail"))) void ef_fail(const char *text, size_t length);
 
 extern uint8_t __heap_base;
 static uintptr_t ef_next;
 
-// Memory that stays until the next call; all of it is 0.
+// Allocates zeroed memory that is valid until the next call.
 static inline void *ef_alloc(size_t bytes) {
 	uintptr_t start = (ef_next + 7) & ~(uintptr_t)7, end = start + bytes;
 	size_t there = __builtin_wasm_memory_size(0) << 16;
@@ -65,20 +65,20 @@ static inline bool ef_is_null(const ef_list *list, uint32_t index, uint32_t row)
 	return valid && !valid[row];
 }
 
-// A value of type STRING or BYTES.
+// Returns a value of type STRING or BYTES.
 static inline ef_text ef_text_at(const ef_list *list, uint32_t index, uint32_t row) {
 	const uint32_t *ends = (const uint32_t *)(uintptr_t)list->column[index].ends;
 	return (ef_text){EF_VALUES(uint8_t, list, index) + ends[row], ends[row + 1] - ends[row]};
 }
 
-// A result of `rows` values, `width` bytes each. All are 0, and none is NULL.
+// Allocates a result of `rows` values, `width` bytes each. All are 0, and none is NULL.
 static inline ef_column *ef_result(uint32_t rows, size_t width) {
 	ef_column *result = ef_alloc(sizeof(ef_column));
 	result->values = (uint32_t)(uintptr_t)ef_alloc(rows * width);
 	return result;
 }
 
-// Makes a value of a result NULL.
+// Sets one value of a result to NULL.
 static inline void ef_set_null(ef_column *result, uint32_t rows, uint32_t row) {
 	if (!result->valid) {
 		uint8_t *valid = ef_alloc(rows);

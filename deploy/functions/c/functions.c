@@ -1,8 +1,8 @@
-// Functions for SQL. Replace them with yours; edgeflow.h stays as it is.
+// Example user-defined functions. Replace them with your own; leave edgeflow.h unchanged.
 
 #include "edgeflow.h"
 
-// The checksum behind each frame of Modbus RTU.
+// The checksum at the end of a Modbus RTU frame.
 static uint16_t crc(ef_text frame) {
 	uint16_t crc = 0xffff;
 	for (uint32_t i = 0; i < frame.length; i++) {
@@ -28,11 +28,11 @@ EF_EXPORT("modbus_crc") ef_column *modbus_crc(const ef_list *list, const ef_list
 	return result;
 }
 
-// The bits that are set in a word of alarms, a row for each.
+// Emits one row for each bit that is set in an alarm word.
 EF_DECLARE("table alarms(INT) RETURNS (bit INT)");
 EF_EXPORT("alarms") ef_list *alarms(const ef_list *list, const ef_list *none) {
 	const int32_t *words = EF_VALUES(int32_t, list, 0);
-	// The first column says whose rows are whose.
+	// The first column holds offsets that map output rows to input rows.
 	uint32_t *ends = ef_alloc((list->rows + 1) * sizeof(uint32_t));
 	for (uint32_t row = 0; row < list->rows; row++) {
 		uint32_t count = ef_is_null(list, 0, row) ? 0 : (uint32_t)__builtin_popcount((uint32_t)words[row]);
@@ -54,7 +54,7 @@ EF_EXPORT("alarms") ef_list *alarms(const ef_list *list, const ef_list *none) {
 	return result;
 }
 
-// The distance between the least and the greatest value.
+// State of `spread`, the difference between the maximum and the minimum.
 typedef struct {
 	double least, greatest;
 } span;
@@ -81,7 +81,7 @@ static void widen(span *into, bool *there, span by) {
 	*there = true;
 }
 
-// Takes the states of a column into `spans`.
+// Merges the states in a column into `spans`.
 static void load(const ef_list *groups, uint32_t index, span *spans, bool *there) {
 	for (uint32_t group = 0; group < groups->rows; group++) {
 		if (!ef_is_null(groups, index, group)) {
@@ -97,7 +97,7 @@ EF_EXPORT("spread_add") ef_column *spread_add(const ef_list *groups, const ef_li
 	span *spans = ef_alloc(groups->rows * sizeof(span));
 	bool *there = ef_alloc(groups->rows);
 	load(groups, 0, spans, there);
-	// The first column says to which group a row belongs.
+	// The first column holds each row's group index.
 	const uint32_t *group = EF_VALUES(uint32_t, list, 0);
 	const double *values = EF_VALUES(double, list, 1);
 	for (uint32_t row = 0; row < list->rows; row++) {

@@ -1,4 +1,4 @@
--- Functions of a module in C.
+-- Tests the user-defined functions of the C module.
 CREATE FUNCTION modbus_crc AS 'functions.wasm';
 CREATE FUNCTION alarms AS 'functions.wasm';
 CREATE FUNCTION spread AS 'functions.wasm';

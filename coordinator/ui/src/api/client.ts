@@ -18,7 +18,10 @@ export class ApiError extends Error {
 
 export function refusalOf(error: unknown): Refusal {
   if (error instanceof ApiError) return error.refusal;
-  return { code: "unavailable", message: "The coordinator does not answer. It may or may not have got the request." };
+  return {
+    code: "unavailable",
+    message: "The coordinator is not responding. It may or may not have received the request.",
+  };
 }
 
 /** undefined: not known yet. null: the user has to log in. */
@@ -60,7 +63,7 @@ export async function identify(): Promise<void> {
 
 export async function logIn(secret: string, remember: boolean): Promise<void> {
   if (!/^[!-~]+$/.test(secret))
-    throw new ApiError({ code: "invalid", message: "A token is one word that begins with ef1." });
+    throw new ApiError({ code: "invalid", message: "A token starts with ef1. and contains no spaces." });
   token = secret;
   await identify();
   store(remember ? "localStorage" : "sessionStorage", "token", secret);

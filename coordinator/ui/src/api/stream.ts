@@ -1,4 +1,4 @@
-// The one stream of a tab. Components name the topics that they show, and the stream is opened again when these change or the
+// The tab's single event stream. Components subscribe to topics, and the stream is reopened when the topics change or the
 // connection breaks. A hidden tab has no stream.
 
 import { useLayoutEffect } from "preact/hooks";
@@ -20,14 +20,14 @@ interface Event {
 }
 
 const AGAIN_MS = 1000;
-/** An event comes every second. A connection without one for so long is dead. */
+/** An event arrives every second. A connection that is silent for this long is considered dead. */
 const SILENCE_MS = 12_000;
 
 const watchers = new Map<string, number>();
 const topics = new Map<string, Topic<unknown>>();
 /** The coordinator's time at the last event. */
 const tick = new Signal(0);
-/** The time since which the coordinator has not answered. */
+/** When the coordinator stopped responding. */
 export const lostSince = new Signal<number | null>(null);
 
 const browser = stored("localStorage", "browser") ?? Math.random().toString(36).slice(2);
@@ -40,7 +40,7 @@ let timer: number | undefined;
 /** The coordinator's time: the clock of the browser may be wrong. */
 export const now = (): number => Date.now() + clockOffset;
 
-/** Parts that have not changed stay the same objects. */
+/** Applies a patch. Unchanged parts keep their object identity. */
 function patched(old: unknown, patch: Patch): unknown {
   if (Array.isArray(patch)) return patch[0];
   const entries = new Map(Object.entries(old as object));
@@ -56,7 +56,7 @@ function take(event: Event): void {
   clockOffset = event.now_ms - Date.now();
   for (const [name, { value, patch, error }] of Object.entries(event.topics)) {
     const old = topics.get(name)?.value;
-    // While a coordinator starts, the page keeps what it shows.
+    // While a coordinator starts, the UI keeps the previous value.
     if (error) topics.set(name, { error, value: error.code === "unavailable" ? old : undefined });
     else topics.set(name, { value: patch ? patched(old, patch) : value });
   }
@@ -105,7 +105,7 @@ function connect(afterMs = 0): void {
 
 document.addEventListener("visibilitychange", () => connect());
 
-/** The newest answer of a GET route; null: of none. The component renders again every second. */
+/** Subscribes to the latest response of a GET route, or to nothing if null. The component re-renders every second. */
 export function useTopic<T>(name: string | null): Topic<T> {
   useSignal(tick);
   useLayoutEffect(() => {

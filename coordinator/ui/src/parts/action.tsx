@@ -1,4 +1,4 @@
-// A button that changes something: it says in a dialog what will happen, and shows there why the coordinator refuses.
+// A button with a confirmation dialog, which explains the action and shows the coordinator's error if it fails.
 
 import type { ComponentChildren, JSX } from "preact";
 import { useId, useRef, useState } from "preact/hooks";

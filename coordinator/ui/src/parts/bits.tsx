@@ -1,4 +1,4 @@
-// The small parts that all views are made of. A state has a text and a shape, and never only a colour.
+// Small components shared by all views. A status has a label and a shape, never only a colour.
 
 import type { ComponentChildren, JSX } from "preact";
 import { useEffect } from "preact/hooks";
@@ -46,7 +46,7 @@ const SEVERITIES: Record<string, string> = {
   ERROR: "critical",
 };
 
-/** `severity`: by default that of the state. */
+/** `severity` defaults to the severity of the state. */
 export function Badge({
   state,
   severity = SEVERITIES[state] ?? "off",
@@ -57,14 +57,14 @@ export function Badge({
   return state ? (
     <span class={`badge ${severity}`}>
       <Shape severity={severity} />
-      {words(state)}
+      {state === "AWAY" ? "offline" : words(state)}
     </span>
   ) : (
     <span>{NOTHING}</span>
   );
 }
 
-/** A message of the coordinator, with the names between backticks set as code. */
+/** Renders a coordinator message, with backticked names as code. */
 export function Sentence({ text }: { text: string }): JSX.Element {
   return <>{text.split(/`([^`]*)`/).map((part, index) => (index % 2 ? <code key={part}>{part}</code> : part))}</>;
 }
@@ -125,7 +125,7 @@ export function Facts({ facts, tiles }: { facts: [string, ComponentChildren][]; 
   );
 }
 
-/** A share from 0 to 1, as a bar beside its text. */
+/** A ratio from 0 to 1, as a bar with a label. */
 export function Meter({
   share,
   text = percent(share),
@@ -155,7 +155,7 @@ export function Code({ label, children }: Children & { label: string }): JSX.Ele
   );
 }
 
-/** The place of a topic that has no value. */
+/** Placeholder for a topic that is loading or has failed. */
 export function Waiting({ topic }: { topic: Topic<unknown> }): JSX.Element {
   return topic.error ? (
     <Note severity="warning">

@@ -1,4 +1,4 @@
-// Lines over time. The caption has the newest values as text, or those under the pointer.
+// Line charts. The caption shows the latest values, or those under the pointer.
 
 import type { JSX } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
@@ -21,7 +21,7 @@ interface Props {
   title: string;
   lines: Line[];
   show: (value: Known) => string;
-  /** False: x counts rows. True: it is in ms since 1970. */
+  /** Whether x is in milliseconds since the epoch, rather than a row number. */
   isTime?: boolean;
   /** The axis begins at 0, and reaches at least this. Without it the axis fits the values. */
   reaches?: number;
@@ -32,7 +32,7 @@ export const LINES_MAX = 8;
 
 const HEIGHT = 130;
 
-/** The distances of ticks on an axis of time. Their labels have whole seconds. */
+/** Tick intervals of a time axis. Labels have a precision of one second. */
 const TICKS_MS = [
   1, 2, 5, 15, 30, 60, 120, 300, 900, 1800, 3600, 10_800, 21_600, 86_400, 604_800, 2_592_000, 31_536_000,
 ].map((s) => s * 1000);
@@ -125,7 +125,7 @@ export function Chart(props: Props): JSX.Element {
       {hasPoints ? (
         <div ref={element} style={{ height: props.height ?? HEIGHT }} aria-hidden="true" />
       ) : (
-        <p class="empty">Not measured</p>
+        <p class="empty">No data</p>
       )}
     </figure>
   );
@@ -133,18 +133,18 @@ export function Chart(props: Props): JSX.Element {
 
 export interface Figure {
   title: string;
-  /** The names of series in the API, and of their lines. */
+  /** Maps series names in the API to line labels. */
   series: Record<string, string>;
   show: (value: Known) => string;
   reaches?: number;
-  /** It is left out while it has only zeros. */
+  /** Hides the chart while all values are zero. */
   isOptional?: boolean;
 }
 
 /** Points that are further apart have a gap between them. */
 const GAP_MS = 70_000;
 
-/** The last hour, from a topic of charts. */
+/** Charts of the last hour, from a `charts` topic. */
 export function History({ topic, figures }: { topic: string; figures: Figure[] }): JSX.Element {
   const charts = useTopic<Charts>(topic).value?.charts ?? [];
   const line = ([series, name]: [string, string]): Line => {

@@ -1,11 +1,11 @@
-// What is the matter, what mends it, and the commands for that.
+// A list of findings: each problem, its fix, and the commands to apply it.
 
 import type { JSX } from "preact";
 import type { Finding } from "../api/types";
 import { href } from "../route";
 import { Note, Sentence } from "./bits";
 
-/** `here`: the id of what the view is about. Findings about other things link to them. */
+/** `here`: the id of the object in view. Findings about other objects link to them. */
 export function FindingList({ findings, here }: { findings: Finding[]; here?: string }): JSX.Element {
   return (
     <ul class="findings">

@@ -90,7 +90,7 @@ function Flag({
   const finding = graph.findings.find((finding) => finding.operator === operator.id);
   if (finding) return <Badge state={finding.kind} severity={finding.severity} />;
   const blocked = task?.id === operator.id ? (task.time?.blocked_ms ?? 0) / 1000 : 0;
-  return blocked >= 0.1 ? <Badge state={`waits ${percent(blocked)}`} severity="off" /> : null;
+  return blocked >= 0.1 ? <Badge state={`blocked ${percent(blocked)}`} severity="off" /> : null;
 }
 
 interface Props {

@@ -1,4 +1,4 @@
-// The rows of a table as they come, as a chart and as a list.
+// Live rows of a table, as a chart and as a list.
 
 import type { JSX } from "preact";
 import { useRef, useState } from "preact/hooks";
@@ -10,7 +10,7 @@ import { Waiting } from "./bits";
 import { Chart, LINES_MAX, type Line } from "./chart";
 import { type Column, Table } from "./table";
 
-/** The tab keeps so many rows; the coordinator keeps fewer. */
+/** The maximum number of rows kept in the browser; the coordinator keeps fewer. */
 const ROWS_MAX = 3000;
 
 interface Row {
@@ -22,7 +22,7 @@ const isNumber = ({ sql_type }: TableColumn): boolean =>
   /^(TINYINT|SMALLINT|INT|BIGINT|FLOAT|DOUBLE|DECIMAL)/.test(sql_type);
 const isTime = ({ sql_type }: TableColumn): boolean => /^(TIMESTAMP|DATE)/.test(sql_type);
 
-/** A number with more digits than a double has stays its text, where the browser tells that text. */
+/** Keeps a number that exceeds double precision as a string, if the browser exposes its source text. */
 function parse(row: string): Map<string, unknown> {
   const exact = (_: string, value: unknown, context?: { source?: string }): unknown =>
     typeof value === "number" && (context?.source?.length ?? 0) > 15 ? context?.source : value;
@@ -41,7 +41,7 @@ function text(value: unknown): string {
       : String(value);
 }
 
-/** Adds the rows that are new. The numbers begin again when the job gets another plan, or the cluster another leader. */
+/** Appends new rows. Numbering restarts when the job's plan or the cluster's leader changes. */
 function gathered(known: Row[], { rows, first }: TableRows): Row[] {
   const next = (known.at(-1)?.number ?? -1) + 1;
   const [kept, from] = next > first + rows.length ? [[], 0] : [known, Math.max(next - first, 0)];
@@ -49,7 +49,7 @@ function gathered(known: Row[], { rows, first }: TableRows): Row[] {
   return added.length > 0 ? [...kept, ...added].slice(-ROWS_MAX) : kept;
 }
 
-/** One line for each of the first values of the key. Retractions are no points. */
+/** One line for each of the first few keys. Retractions are skipped. */
 function lines(rows: Row[], value: string, time?: string, key?: string): Line[] {
   const points = new Map<string, Map<number, number>>();
   for (const { number, values } of rows) {
@@ -107,7 +107,7 @@ function RowChart({ rows, columns }: { rows: Row[]; columns: TableColumn[] }): J
           </select>
         </label>
         <label>
-          A line for each{" "}
+          Group by{" "}
           <select value={key} onChange={(event) => choose({ ...chosen, key: event.currentTarget.value })}>
             <option value="">(one line)</option>
             {options(keys)}
@@ -154,20 +154,20 @@ export function Rows({
   });
   const shown = [...(changelog ? [{ name: "_op", sql_type: "" }] : []), ...columns].map(column);
   const empty = isOver
-    ? "No rows of this table are kept."
-    : "No row has come yet. A window gives its rows when event time has passed its end.";
+    ? "No rows of this table were retained."
+    : "No rows yet. A window emits its rows when the watermark passes its end.";
   return (
     <>
       <RowChart rows={rows} columns={columns} />
       <div class="fields">
         {!isOver && (
           <button type="button" onClick={() => setPaused(paused ? null : rows)}>
-            {paused ? "Go on" : "Pause"}
+            {paused ? "Resume" : "Pause"}
           </button>
         )}
         <span class="muted">
-          {oldestFirst ? "The first rows" : "The newest rows first"}, before they are committed.
-          {skipped > 0 && ` This is a sample: ${count(skipped)} more rows have passed.`}
+          {oldestFirst ? "First rows" : "Newest rows first"}, shown before they are committed.
+          {skipped > 0 && ` This is a sample: ${count(skipped)} more rows are not shown.`}
         </span>
       </div>
       <Table

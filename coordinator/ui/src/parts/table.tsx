@@ -5,9 +5,9 @@ import { useState } from "preact/hooks";
 
 export interface Column<T> {
   name: string;
-  /** What the column is sorted and searched by. */
+  /** The value used for sorting and searching. */
   value: (row: T) => string | number | null | undefined;
-  /** By default the value. */
+  /** Renders the cell; defaults to the value. */
   show?: (row: T) => ComponentChildren;
   /** number: aligned right. text: it wraps. */
   kind?: "number" | "text";
@@ -17,14 +17,14 @@ interface Props<T> {
   label: string;
   rows: T[];
   columns: Column<T>[];
-  /** It keeps the focus with a row that moves. */
+  /** A stable key, so that focus follows a row when it moves. */
   id?: (row: T) => string | number;
   empty: ComponentChildren;
   isMarked?: (row: T) => boolean;
   pageRows?: number;
 }
 
-/** It is made at the first sort: the first use of Intl would hold up the first paint. */
+/** Created lazily, because the first use of Intl would delay the first paint. */
 let collator: Intl.Collator | undefined;
 
 function compare(a: string | number | null | undefined, b: string | number | null | undefined): number {

@@ -1,4 +1,4 @@
-// The steps of a checkpoint or a change, as bars on one axis of time.
+// The steps of a checkpoint or a change, as bars on a shared time axis.
 
 import type { JSX } from "preact";
 import type { Span, Trace } from "../api/types";
@@ -10,7 +10,7 @@ export function Waterfall({ trace }: { trace: Trace }): JSX.Element {
   const lanes = new Map<string, Span[]>();
   for (const span of trace.spans)
     lanes.set(span.operator || span.name, [...(lanes.get(span.operator || span.name) ?? []), span]);
-  // The tasks are the parts of the first step.
+  // Task spans are children of the first step.
   const [first, ...rest] = [...lanes.values()];
   const ordered = [
     first ?? [],

@@ -1,4 +1,4 @@
-// One job: its findings in the first line, what can be done with it, and its tabs.
+// The job view: findings, actions and tabs.
 
 import type { JSX } from "preact";
 import { mayOperate, path, post } from "../api/client";
@@ -39,25 +39,25 @@ function Actions({ job }: { job: Described }): JSX.Element {
         question={`Rescale ${job.name}?`}
         run={(form) => post(`${route}/rescale`, { parallelism: Number(form.get("subtasks")) })}
       >
-        <p>The job takes a checkpoint and goes on from it. No row is lost or counted twice.</p>
+        <p>The job takes a checkpoint and resumes from it. No row is lost or counted twice.</p>
         <label>
-          Subtasks of each operator{" "}
+          Parallelism{" "}
           <input name="subtasks" type="number" min="1" max="1024" required defaultValue={String(job.parallelism)} />
         </label>
       </Action>
       <Action label="Stop" question={`Stop ${job.name}?`} run={stop}>
         <label class="check">
-          <input type="radio" name="how" value="savepoint" defaultChecked /> With a savepoint, from which a job can go
-          on
+          <input type="radio" name="how" value="savepoint" defaultChecked /> With a savepoint, so that the job can be
+          resumed
         </label>
         <label class="check">
-          <input type="radio" name="how" value="drain" /> For good: all open windows give their results
+          <input type="radio" name="how" value="drain" /> Drain: fire all open windows and stop permanently
         </label>
       </Action>
       <Action label="Cancel job" question={`Cancel ${job.name}?`} isDangerous run={() => post(`${route}/cancel`)}>
         <p>
-          The job ends at once. Results since its last checkpoint are not published, and rows that wait for it at sites
-          or brokers are deleted.
+          The job ends immediately. Results since its last checkpoint are not committed, and rows buffered for it at
+          sites or brokers are deleted.
         </p>
       </Action>
     </>
@@ -85,7 +85,7 @@ export function Job({ job: named, tab }: { job: string; tab: string }): JSX.Elem
         </span>
       </Title>
       <FindingList findings={graph.findings} here={job.id} />
-      <nav class="tabs" aria-label="Views of the job">
+      <nav class="tabs" aria-label="Job views">
         {TABS.map(([name, label]) => (
           <a key={name} href={href("jobs", named, name)} aria-current={name === tab ? "page" : undefined}>
             {label}

@@ -1,4 +1,4 @@
-// The form for a token.
+// The login form.
 
 import type { JSX } from "preact";
 import { useState } from "preact/hooks";
@@ -32,7 +32,7 @@ export function Login(): JSX.Element {
         Log in
       </button>
       <p class="muted">
-        An admin makes a token with <code>efctl token create --role viewer --name NAME</code>
+        An admin can create a token with <code>efctl token create --role viewer --name NAME</code>
       </p>
     </form>
   );

@@ -1,4 +1,4 @@
-// All models, and one with its versions, the jobs that score with it, its guards and its history.
+// The model list, and the model view: versions, jobs that use it, guards and history.
 
 import type { JSX } from "preact";
 import { mayOperate, path, post } from "../api/client";
@@ -24,7 +24,7 @@ function rollout({ change }: ModelDescription): string {
   const { candidate, stage = 0, plan } = change?.state?.rollout ?? {};
   const share = plan?.stages[stage]?.share;
   return candidate
-    ? `v${candidate} ${share ? `on ${share / 100} % of the keys` : "in the shadow"}, stage ${stage + 1} of ${plan?.stages.length}`
+    ? `v${candidate} ${share ? `on ${share / 100} % of the keys` : "in shadow mode"}, stage ${stage + 1} of ${plan?.stages.length}`
     : "";
 }
 
@@ -38,7 +38,7 @@ const MODELS: Column<ModelDescription>[] = [
   numbers("Newest", (model) => model.versions.at(-1)?.number, version),
   { name: "Rollout", kind: "text", value: (model) => rollout(model) || NOTHING },
   numbers("Uses", (model) => model.uses.length, count),
-  numbers("Not current", (model) => model.uses.filter((use) => use.state !== "CURRENT").length, count),
+  numbers("Out of date", (model) => model.uses.filter((use) => use.state !== "CURRENT").length, count),
   numbers("Changed", (model) => Math.max(model.change?.at_ms ?? 0, model.versions.at(-1)?.at_ms ?? 0), ago),
 ];
 
@@ -46,7 +46,7 @@ export function Models(): JSX.Element {
   const topic = useTopic<ListModelsResponse>("models");
   const empty = (
     <>
-      No model yet. <code>efctl model register NAME FILE</code> adds one, and so does a job that learns.
+      No model yet. <code>efctl model register NAME FILE</code> adds one, as does a job that trains a model.
     </>
   );
   return (
@@ -81,7 +81,7 @@ const USES: Column<ModelUse>[] = [
 const TALLIES: Column<Tally>[] = [
   { name: "Guard", value: (tally) => tally.guard },
   numbers("Version", (tally) => tally.version, version),
-  numbers("Judged rows", (tally) => tally.rows, count),
+  numbers("Evaluated rows", (tally) => tally.rows, count),
   numbers("Bad rows", (tally) => tally.bad, count),
   numbers(
     "Rate",
@@ -125,7 +125,7 @@ export function Model({ name }: { name: string }): JSX.Element {
     { name: "By", value: (it) => it.by },
     { name: "Source", kind: "text", value: (it) => it.source },
     {
-      name: "Figures",
+      name: "Metrics",
       kind: "text",
       value: (it) =>
         Object.entries(it.metrics)
@@ -138,7 +138,7 @@ export function Model({ name }: { name: string }): JSX.Element {
     post(`${route}/changes`, { action, version: Number(form.get("version")), reason: form.get("reason") });
   const reason = (
     <label>
-      Reason, for the history <input name="reason" />
+      Reason (saved in the history) <input name="reason" />
     </label>
   );
   const actions = (
@@ -158,7 +158,7 @@ export function Model({ name }: { name: string }): JSX.Element {
         {reason}
       </Action>
       <Action label="Roll back" question={`Roll ${name} back?`} run={change("rollback")}>
-        <p>A rollout under way ends. Without one, the champion before this one comes back.</p>
+        <p>Aborts the rollout in progress. If there is none, restores the previous champion.</p>
         {reason}
       </Action>
     </>
@@ -189,7 +189,7 @@ export function Model({ name }: { name: string }): JSX.Element {
         />
       </Card>
       <Card title="Uses">
-        <Table label="Uses" rows={model.uses} columns={USES} empty="No job scores with this model." pageRows={8} />
+        <Table label="Uses" rows={model.uses} columns={USES} empty="No job uses this model." pageRows={8} />
       </Card>
       {model.tallies.length > 0 && (
         <Card title="Guards">

@@ -1,4 +1,4 @@
-// The first view: what needs attention, the cluster in numbers, and all jobs.
+// The start page: current findings, cluster totals and all jobs.
 
 import type { JSX } from "preact";
 import { useMemo, useState } from "preact/hooks";
@@ -51,7 +51,7 @@ const FIGURES: Figure[] = [
   },
 ];
 
-/** Jobs in trouble first, and those that have ended last; among equals the newest. */
+/** Sorts jobs by severity, with ended jobs last; ties go to the newest. */
 function ordered(jobs: JobRow[]): JobRow[] {
   const rank = (job: JobRow): number =>
     hasEnded(job.state) ? 9 : ["critical", "warning", "notice", "ok"].indexOf(job.severity);
@@ -98,9 +98,9 @@ export function Overview(): JSX.Element {
       {findings.length > FINDINGS_SHOWN && (
         <div class="fields">
           <button type="button" aria-expanded={showsAll} onClick={() => setShowsAll(!showsAll)}>
-            {showsAll ? "Show only the worst" : `Show ${findings.length - FINDINGS_SHOWN} more findings`}
+            {showsAll ? "Show only the most severe" : `Show ${findings.length - FINDINGS_SHOWN} more findings`}
           </button>
-          {more > 0 && <span class="muted">{more} more are not listed; the table of jobs has them.</span>}
+          {more > 0 && <span class="muted">{more} more are not listed; see the jobs table.</span>}
         </div>
       )}
       {all && (

@@ -1,4 +1,4 @@
-// All sites of all tiers on one list, and one site with its jobs.
+// The list of sites in all tiers, and the site view with its jobs.
 
 import type { JSX } from "preact";
 import { path } from "../api/client";
@@ -18,7 +18,7 @@ const fullIn = (atMs: number | null | undefined): string =>
   atMs == null ? NOTHING : atMs <= now() ? "now" : duration(Math.ceil((atMs - now()) / 1000) * 1000);
 
 function Link({ site }: { site: SiteRow }): JSX.Element {
-  if (site.parent) return <span class="muted">through {site.parent}</span>;
+  if (site.parent) return <span class="muted">via {site.parent}</span>;
   return (
     <>
       <Badge state={site.state} />
@@ -40,7 +40,7 @@ const COLUMNS: Column<SiteRow>[] = [
   {
     name: "Jobs",
     value: (site) => site.jobs,
-    show: (site) => (site.parent ? NOTHING : `${site.jobs_running} of ${site.jobs} run`),
+    show: (site) => (site.parent ? NOTHING : `${site.jobs_running} of ${site.jobs} running`),
   },
   {
     name: "Backlog",
@@ -55,7 +55,7 @@ const COLUMNS: Column<SiteRow>[] = [
   { name: "Reason", kind: "text", value: (site) => site.reason, show: (site) => <Sentence text={site.reason} /> },
 ];
 
-/** Sites in trouble first, each with those below it. */
+/** Lists unhealthy sites first, each followed by its children. */
 export function SiteTable({ sites, pageRows }: { sites: SiteRow[]; pageRows?: number }): JSX.Element {
   const well = new Set(sites.filter((site) => site.state === "CONNECTED" && !site.reason).map((site) => site.name));
   const isWell = (site: SiteRow): boolean => well.has(site.parent || site.name);
@@ -70,7 +70,7 @@ export function SiteTable({ sites, pageRows }: { sites: SiteRow[]; pageRows?: nu
   );
 }
 
-/** The worst findings about all sites, or about one. */
+/** The most severe findings about all sites, or about one. */
 function SiteFindings({ name }: { name?: string }): JSX.Element | null {
   const all = useTopic<Overview>("overview").value?.findings?.findings ?? [];
   const findings = all.filter((finding) => finding.about === "site" && (name ?? finding.id) === finding.id);
@@ -105,9 +105,9 @@ const JOBS: Column<SiteJob>[] = [
   { name: "State", value: (job) => job.state, show: (job) => <Badge state={job.state} /> },
   {
     name: "Revision",
-    value: (job) => (job.revision === job.wanted ? job.revision : `${job.revision}, wanted ${job.wanted}`),
+    value: (job) => (job.revision === job.wanted ? job.revision : `${job.revision}, expected ${job.wanted}`),
   },
-  numbers("Rows that wait", (job) => job.backlog?.rows, count),
+  numbers("Backlog rows", (job) => job.backlog?.rows, count),
   numbers("Size", (job) => job.backlog?.bytes, size),
   numbers("Limit", (job) => job.backlog?.limit_bytes || null, size),
   numbers("Dropped", (job) => job.losses?.dropped_rows, count),
@@ -116,7 +116,7 @@ const JOBS: Column<SiteJob>[] = [
 
 const FIGURES: Figure[] = [
   { title: "Backlog", series: { backlog_bytes: "" }, show: size, reaches: 1000 },
-  { title: "Rows that wait", series: { backlog_rows: "" }, show: count, reaches: 4 },
+  { title: "Backlog rows", series: { backlog_rows: "" }, show: count, reaches: 4 },
   { title: "Free disk", series: { free_bytes: "" }, show: size, isOptional: true },
 ];
 
@@ -136,26 +136,26 @@ export function Site({ name }: { name: string }): JSX.Element {
         <Badge state={site.state} />
       </Title>
       <SiteFindings name={name} />
-      <Card title="Place">
+      <Card title="Details">
         <Facts
           facts={[
             ["Tier", site.tier],
             ["Labels", pairs(site.labels)],
             ["Version", site.version],
             ["Free disk", size(site.free_bytes || null)],
-            ["Sites below it", site.below.length],
-            ["Away for", site.state === "AWAY" ? age(site.seen_at_ms) : ""],
+            ["Child sites", site.below.length],
+            ["Offline for", site.state === "AWAY" ? age(site.seen_at_ms) : ""],
           ]}
         />
       </Card>
       <History topic={path`sites/${name}/charts`} figures={FIGURES} />
-      <Card title="Jobs, as the site has reported last">
+      <Card title="Jobs, as last reported by the site">
         <Table
           label="Jobs"
           rows={site.jobs}
           columns={JOBS}
           id={(job) => job.job}
-          empty="The site runs no job from here."
+          empty="The site runs no jobs from this coordinator."
         />
       </Card>
     </>

@@ -1,4 +1,4 @@
-// The editor: a text with its plan or its error, a preview of its first rows, and the way to submit it or to replace a job's text.
+// The SQL editor view: shows the plan or error, previews the first rows, and submits or replaces a job.
 
 import type { JSX } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
@@ -13,7 +13,7 @@ import { Changes } from "./sql/changes";
 import { type Draft, EXAMPLE, requestOf } from "./sql/draft";
 import { Preview } from "./sql/preview";
 
-/** The text is planned when the user has not typed for so long. */
+/** The SQL is planned after this pause in typing. */
 const TYPING_MS = 500;
 
 function Failure({ error, goTo }: { error: Refusal; goTo: () => void }): JSX.Element {
@@ -118,7 +118,7 @@ function Form({ module, old }: { module: EditorModule; old?: JobDescription }): 
   return (
     <>
       <div class="split wide">
-        <Card title="Text">
+        <Card title="Query">
           <div class="editor" ref={box} />
           <div role="status">{error && <Failure error={error} goTo={() => editor.current?.goTo(error)} />}</div>
           <div class="fields">
@@ -128,7 +128,7 @@ function Form({ module, old }: { module: EditorModule; old?: JobDescription }): 
               </label>
             )}
             <label>
-              Subtasks{" "}
+              Parallelism{" "}
               <input
                 {...field("parallelism")}
                 type="number"
@@ -159,7 +159,7 @@ function Form({ module, old }: { module: EditorModule; old?: JobDescription }): 
           {plan ? (
             <Code label="Plan">{plan}</Code>
           ) : (
-            <p class="empty">{error ? "The text has no plan." : "Planning…"}</p>
+            <p class="empty">{error ? "The SQL could not be planned." : "Planning…"}</p>
           )}
         </Card>
       </div>
@@ -175,7 +175,7 @@ function Form({ module, old }: { module: EditorModule; old?: JobDescription }): 
   );
 }
 
-/** `replaces`: the job that is to get the text. */
+/** `replaces`: the job whose SQL is being edited. */
 export function Sql({ replaces }: { replaces?: string }): JSX.Element {
   const [loaded, setLoaded] = useState<{ value?: [EditorModule, JobDescription | undefined]; error?: Refusal }>({});
   useEffect(() => {

@@ -1,4 +1,4 @@
-// All workers, and one with its tasks.
+// The worker list, and the worker view with its tasks.
 
 import type { JSX } from "preact";
 import { mayOperate, path, post } from "../api/client";
@@ -13,7 +13,7 @@ import { href } from "../route";
 const state = (worker: Described): string => (worker.cordoned && worker.state === "READY" ? "CORDONED" : worker.state);
 const taken = (worker: Described): number => worker.slots - worker.slots_free;
 
-/** The last figures of a worker that is lost say nothing about now. */
+/** Hides the stale metrics of a lost worker. */
 const live = (figure: (worker: Described) => number) => (worker: Described) =>
   worker.state === "READY" ? figure(worker) : null;
 const [cores, memory, rows] = [
@@ -28,7 +28,7 @@ const COLUMNS: Column<Described>[] = [
   { name: "Tier", value: (it) => it.tier },
   { name: "Site", value: (it) => it.site || NOTHING },
   {
-    name: "Slots taken",
+    name: "Slots used",
     value: taken,
     show: (it) => <Meter share={taken(it) / Math.max(it.slots, 1)} text={`${taken(it)} of ${it.slots}`} severity="" />,
   },
@@ -99,11 +99,13 @@ export function Worker({ id }: { id: string }): JSX.Element {
         run={() => post(`${route}/cordon`, { cordoned: !worker.cordoned })}
       >
         <p>
-          {worker.cordoned ? "The worker gets tasks again." : "The worker gets no more tasks. Those that it has go on."}
+          {worker.cordoned
+            ? "The worker accepts new tasks again."
+            : "The worker accepts no new tasks. Its current tasks keep running."}
         </p>
       </Action>
       <Action label="Drain" question={`Drain ${id}?`} run={() => post(`${route}/drain`)}>
-        <p>The worker is cordoned, and its tasks move to other workers with their next checkpoint.</p>
+        <p>The worker is cordoned, and its tasks move to other workers at their next checkpoint.</p>
       </Action>
     </>
   );
@@ -121,16 +123,16 @@ export function Worker({ id }: { id: string }): JSX.Element {
           ["Rows read", rate(rows(worker))],
         ]}
       />
-      <Card title="Place">
+      <Card title="Details">
         <Facts
           facts={[
             ["Tier", worker.tier],
             ["Site", worker.site],
             ["Labels", pairs(worker.labels)],
-            ["Address for rows", worker.data_address],
+            ["Data address", worker.data_address],
             ["Memory for state", size(worker.memory_bytes)],
             ["Version", worker.version],
-            ["Last report", ago(worker.seen_at_ms)],
+            ["Last heartbeat", ago(worker.seen_at_ms)],
           ]}
         />
       </Card>

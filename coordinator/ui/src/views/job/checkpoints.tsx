@@ -22,8 +22,8 @@ import { type Column, numbers, Table } from "../../parts/table";
 import { Waterfall } from "../../parts/waterfall";
 
 const FIGURES: Figure[] = [
-  { title: "Time of a checkpoint", series: { checkpoint_ms: "" }, show: duration },
-  { title: "Size of a checkpoint", series: { checkpoint_bytes: "" }, show: size },
+  { title: "Checkpoint duration", series: { checkpoint_ms: "" }, show: duration },
+  { title: "Checkpoint size", series: { checkpoint_bytes: "" }, show: size },
 ];
 
 const SAVEPOINTS: Column<Savepoint>[] = [
@@ -48,7 +48,7 @@ export function Checkpoints({
   const savepoints = useTopic<ListSavepointsResponse>(path`savepoints?job=${job.id}`).value?.savepoints ?? [];
   const traces = useTopic<Traces>(`${route}/traces`).value?.traces.filter((trace) => trace.epoch > 0) ?? [];
   const [chosen, choose] = useState(0);
-  // Tasks report their parts with the next heartbeat.
+  // Tasks report their spans with the next heartbeat.
   const newest = traces.findLast((trace) => trace.error || (trace.end_ms && trace.spans.some((span) => span.operator)));
   const trace = traces.find((trace) => trace.epoch === chosen) ?? newest;
   const number = ({ epoch }: Checkpoint): JSX.Element | number =>
@@ -64,9 +64,9 @@ export function Checkpoints({
     { name: "State", value: (it) => it.state, show: (it) => <Badge state={it.state} /> },
     { name: "Cause", value: (it) => it.cause },
     { name: "Triggered", value: (it) => moment(it.triggered_at_ms) },
-    numbers("Time", (it) => (it.state === "IN_PROGRESS" ? null : it.duration_ms), duration),
+    numbers("Duration", (it) => (it.state === "IN_PROGRESS" ? null : it.duration_ms), duration),
     numbers("Size", (it) => (it.state === "COMPLETED" ? it.bytes : null), size),
-    numbers("New", (it) => (it.state === "COMPLETED" ? it.new_bytes : null), size),
+    numbers("Incremental size", (it) => (it.state === "COMPLETED" ? it.new_bytes : null), size),
     {
       name: "Path or error",
       kind: "text",
@@ -77,7 +77,7 @@ export function Checkpoints({
   const mayAct = mayOperate() && job.state === "RUNNING";
   const checkpoint = (
     <Action label="Take a checkpoint" question="Take a checkpoint now?" run={() => post(`${route}/checkpoints`)}>
-      <p>Sinks publish their rows when it is complete.</p>
+      <p>Sinks commit their rows when it completes.</p>
     </Action>
   );
   const savepoint = (
@@ -86,9 +86,9 @@ export function Checkpoints({
       question="Take a savepoint?"
       run={(form) => post(`${route}/savepoints`, { directory: form.get("directory") })}
     >
-      <p>The job goes on meanwhile. A savepoint stays until somebody disposes of it.</p>
+      <p>The job keeps running. A savepoint is kept until you dispose of it.</p>
       <label>
-        Directory or URL <input name="directory" placeholder="the cluster's own" />
+        Directory or URL <input name="directory" placeholder="cluster default" />
       </label>
     </Action>
   );

@@ -11,8 +11,8 @@ import { href } from "../../route";
 
 function after({ is_final, restored_epoch }: Failure): string {
   if (is_final) return "the job ended";
-  if (restored_epoch === null) return "not yet started again";
-  return restored_epoch ? `went on from checkpoint ${restored_epoch}` : "began without state";
+  if (restored_epoch === null) return "not restarted yet";
+  return restored_epoch ? `resumed from checkpoint ${restored_epoch}` : "restarted without state";
 }
 
 const FAILURES: Column<Failure>[] = [
@@ -45,7 +45,7 @@ const FAILURES: Column<Failure>[] = [
     ),
   },
   {
-    name: "Causes, the root last",
+    name: "Causes (root cause last)",
     kind: "text",
     value: (it) => it.message,
     show: (it) => (
@@ -58,7 +58,7 @@ const FAILURES: Column<Failure>[] = [
       </ol>
     ),
   },
-  { name: "Then", value: after },
+  { name: "Outcome", value: after },
 ];
 
 const EVENTS: Column<JobEvent>[] = [
@@ -99,12 +99,12 @@ export function Failures({ job }: { job: string }): JSX.Element {
           pageRows={8}
         />
       </Card>
-      <Card title="Log of its workers">
+      <Card title="Worker logs">
         <Table
           label="Log"
           rows={[...lines].reverse()}
           columns={LINES}
-          empty="No line since the coordinator's start."
+          empty="No log lines since the coordinator started."
           pageRows={15}
         />
       </Card>

@@ -15,15 +15,15 @@ import { SiteTable } from "../sites";
 
 const FIGURES: Figure[] = [
   { title: "Rows", series: { rows_in: "read", rows_out: "written" }, show: rate },
-  { title: "Most loaded task", series: { busy: "busy", blocked: "blocked" }, show: percent },
-  { title: "Event time behind the clock", series: { lag_ms: "" }, show: duration, reaches: 1000, isOptional: true },
-  { title: "Rows that wait for sources", series: { waiting_rows: "" }, show: count, isOptional: true },
+  { title: "Busiest task", series: { busy: "busy", blocked: "blocked" }, show: percent },
+  { title: "Event-time lag", series: { lag_ms: "" }, show: duration, reaches: 1000, isOptional: true },
+  { title: "Source backlog (rows)", series: { waiting_rows: "" }, show: count, isOptional: true },
 ];
 
 const behind = (watermark: Known): string => (watermark == null ? NOTHING : duration(Math.max(now() - watermark, 0)));
 const share = (time: TaskTime | null | undefined, part: keyof TaskTime): Known => time && time[part] / 1000;
 
-/** Counters that have a place of their own. */
+/** Counters that are displayed separately. */
 const PLACED = /^(rows_in|rows_out|memory_bytes|\w+_ms)$/;
 
 function Operator({ graph, operator }: { graph: JobGraph; operator: GraphOperator }): JSX.Element {
@@ -68,9 +68,9 @@ function Operator({ graph, operator }: { graph: JobGraph; operator: GraphOperato
         facts={[
           ["Rows in", `${count(counters.rows_in ?? 0)} · ${rate(operator.rows_in_per_second)}`],
           ["Rows out", `${count(counters.rows_out ?? 0)} · ${rate(operator.rows_out_per_second)}`],
-          ["Skew of its task", task?.skew ? `${task.skew.toFixed(1)} × the mean` : ""],
+          ["Task skew", task?.skew ? `${task.skew.toFixed(1)} × the mean` : ""],
           ["Watermark", moment(operator.watermark_ms)],
-          ["Behind the clock", behind(operator.watermark_ms)],
+          ["Watermark lag", behind(operator.watermark_ms)],
           ["State", `${size(counters.memory_bytes ?? 0)} in memory · ${size(operator.state_bytes)} stored`],
           ...others.map(([name, value]): [string, string] => [
             words(name),
@@ -93,7 +93,7 @@ function Operator({ graph, operator }: { graph: JobGraph; operator: GraphOperato
 
 const REFUSALS: Column<[string, string]>[] = [
   { name: "Worker", value: ([id]) => id, show: ([id]) => <a href={href("workers", id)}>{id}</a> },
-  { name: "Why not", kind: "text", value: ([, reason]) => reason },
+  { name: "Reason", kind: "text", value: ([, reason]) => reason },
 ];
 
 export function Load({ job, graph }: { job: Job; graph: JobGraph }): JSX.Element {
@@ -106,7 +106,7 @@ export function Load({ job, graph }: { job: Job; graph: JobGraph }): JSX.Element
   return (
     <>
       {refusals.length > 0 && (
-        <Card title="Why no worker takes it">
+        <Card title="Why the job cannot be scheduled">
           <Table label="Workers" rows={refusals} columns={REFUSALS} empty="" />
         </Card>
       )}
@@ -117,7 +117,7 @@ export function Load({ job, graph }: { job: Job; graph: JobGraph }): JSX.Element
       )}
       {operator && (
         <div class="split">
-          <Card title="Operators" actions={<span class="muted">A frame is one task</span>}>
+          <Card title="Operators" actions={<span class="muted">Each outline is one task</span>}>
             <Graph graph={graph} selected={operator.id} select={choose} />
           </Card>
           <div class="stack">

@@ -25,12 +25,10 @@ export function Results({
   const tables = [...all.filter(isSink), ...all.filter((operator) => !isSink(operator) && !isPreview)];
   const table = tables.find((operator) => operator.id === chosen) ?? tables[0];
   if (!mayOperate())
-    return <Note severity="notice">Rows are shown to the role operator. A viewer sees figures, and no data.</Note>;
+    return <Note severity="notice">Viewing rows requires the operator role. Viewers see only metrics.</Note>;
   if (!table)
     return (
-      <Note severity="notice">
-        All tables of this job are at its sites. Their rows are on the pages of those sites.
-      </Note>
+      <Note severity="notice">All tables of this job are at its sites. View their rows in each site's web UI.</Note>
     );
   const choice = tables.length > 1 && (
     <label>
@@ -38,7 +36,7 @@ export function Results({
       <select value={table.id} onChange={(event) => choose(event.currentTarget.value)}>
         {tables.map((operator) => (
           <option key={operator.id} value={operator.id}>
-            {name(operator)} ({isSink(operator) ? "written" : "read"})
+            {name(operator)} ({isSink(operator) ? "sink" : "source"})
           </option>
         ))}
       </select>

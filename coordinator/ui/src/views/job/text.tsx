@@ -15,7 +15,7 @@ export function Text({ description, job }: { description: JobDescription; job: s
     <>
       {replacement?.state === "GIVEN_UP" && (
         <Note severity="warning">
-          Revision {replacement.revision} was given up: <Sentence text={replacement.reason} />
+          Revision {replacement.revision} was rolled back: <Sentence text={replacement.reason} />
         </Note>
       )}
       {changes.reverse().map((trace) => (

@@ -1,4 +1,4 @@
-// What another text would change in a job: its lines, and the state of each operator.
+// Previews a replacement: the changed lines, and the effect on each operator's state.
 
 import type { Change } from "diff";
 import type { JSX } from "preact";
@@ -21,25 +21,25 @@ function holds({ holds }: StateMapping): string {
 function details({ gone, fresh, refiltered }: StateMapping): string {
   const parts = [
     gone.length > 0 && `loses ${gone.join(", ")}`,
-    fresh.length > 0 && `${fresh.join(", ")} of newer rows only`,
-    refiltered && "has rows that the old WHERE chose",
+    fresh.length > 0 && `${fresh.join(", ")} computed from new rows only`,
+    refiltered && "includes rows that matched the old WHERE",
   ];
   return parts.filter(Boolean).join("; ");
 }
 
 const fate = (state: StateMapping): string =>
-  state.starts_empty ? "starts empty" : isLeft(state) ? "left behind" : "kept";
+  state.starts_empty ? "starts empty" : isLeft(state) ? "discarded" : "kept";
 
 const COLUMNS: Column<StateMapping>[] = [
   { name: "Operator", kind: "text", value: (state) => state.name + (state.site ? ` at ${state.site}` : "") },
   {
-    name: "Its state",
+    name: "State",
     value: fate,
     show: (state) => (
       <Badge state={fate(state)} severity={loses(state) ? "warning" : state.starts_empty ? "notice" : "ok"} />
     ),
   },
-  { name: "Holds", value: holds },
+  { name: "Contents", value: holds },
   numbers("Size", (state) => state.bytes, size),
   { name: "Note", kind: "text", value: details },
 ];
@@ -52,7 +52,7 @@ interface Props {
 
 export function Changes({ planned, lines, replace }: Props): JSX.Element {
   const [agrees, setAgrees] = useState(false);
-  if (planned.unchanged) return <Note severity="ok">The job runs this text already.</Note>;
+  if (planned.unchanged) return <Note severity="ok">The job is already running this SQL.</Note>;
   const states = [...planned.mapping, ...planned.at_sites];
   const marked = ({ value }: Change, sign: string): string => value.replace(/\n?$/, "").replace(/^/gm, `${sign} `);
   return (
@@ -68,7 +68,7 @@ export function Changes({ planned, lines, replace }: Props): JSX.Element {
         </Note>
       ))}
       <Table
-        label="State of the operators"
+        label="Operator state"
         rows={states}
         columns={COLUMNS}
         empty="The job has no checkpoint yet, and so no state to keep."
@@ -76,12 +76,12 @@ export function Changes({ planned, lines, replace }: Props): JSX.Element {
       <div class="fields">
         {states.some(loses) && (
           <label class="check">
-            <input type="checkbox" checked={agrees} onChange={() => setAgrees(!agrees)} /> Let the state go that the new
-            text has no place for
+            <input type="checkbox" checked={agrees} onChange={() => setAgrees(!agrees)} /> Discard state that the new
+            SQL cannot restore
           </label>
         )}
         <span class="actions">
-          <span class="muted">If the new text fails before its first checkpoint, the old one comes back.</span>
+          <span class="muted">If the new revision fails before its first checkpoint, the job rolls back.</span>
           <button type="button" class="primary" onClick={() => replace(agrees)}>
             Replace
           </button>

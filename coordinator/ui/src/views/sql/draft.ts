@@ -1,4 +1,4 @@
-// What the user has typed into the editor and its fields.
+// The unsubmitted contents of the editor and its fields.
 
 import { ApiError } from "../../api/client";
 
@@ -10,7 +10,7 @@ export interface Draft {
   vars: string;
 }
 
-export const EXAMPLE = `-- Generated readings, so that this text runs as it is.
+export const EXAMPLE = `-- Generated readings, so that this example runs without any setup.
 CREATE TABLE readings (
   room INT,
   temperature DOUBLE,
@@ -35,7 +35,7 @@ export function requestOf({ sql, name, parallelism, vars }: Draft): object {
     /^\s*([^=\s]+)\s*=(.*)$/.exec(line)?.slice(1) ?? invalid(`The variable \`${line}\` has no value; write key=value.`);
   const subtasks = parallelism === "" ? null : Number(parallelism);
   if (subtasks !== null && !(Number.isInteger(subtasks) && subtasks >= 1 && subtasks <= 1024)) {
-    invalid(`Subtasks is ${parallelism}; 1 to 1024 are accepted.`);
+    invalid(`Parallelism must be an integer from 1 to 1024, not ${parallelism}.`);
   }
   const lines = vars.split("\n").filter((line) => line.trim());
   return { sql, name: name.trim(), parallelism: subtasks, vars: Object.fromEntries(lines.map(pair)) };

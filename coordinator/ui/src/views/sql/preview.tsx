@@ -1,4 +1,4 @@
-// The first rows of a text. The preview is a job, which is cancelled when the user leaves it.
+// Shows the first rows of a query. The preview is a job, which is cancelled when the user leaves it.
 
 import type { JSX } from "preact";
 import { useEffect } from "preact/hooks";
@@ -13,7 +13,7 @@ export function Preview({ job }: { job: string }): JSX.Element {
   const topic = useTopic<JobGraph>(path`jobs/${job}/graph`);
   const { state = "", reason = "" } = useTopic<JobDescription>(path`jobs/${job}`).value?.job ?? {};
   useEffect(() => {
-    // The preview may have ended, and else ends by itself.
+    // Errors are ignored: the preview has already ended, or will time out.
     const cancel = (): void => void post(path`jobs/${job}/cancel`, {}, true).catch(() => {});
     window.addEventListener("pagehide", cancel);
     return () => {
@@ -23,7 +23,11 @@ export function Preview({ job }: { job: string }): JSX.Element {
   }, [job]);
   if (!topic.value) return <Waiting topic={topic} />;
   const lead =
-    state === "FAILED" ? "The preview has failed" : hasEnded(state) ? "The preview has ended" : "The preview waits";
+    state === "FAILED"
+      ? "The preview has failed"
+      : hasEnded(state)
+        ? "The preview has ended"
+        : "The preview is waiting";
   return (
     <>
       <div role="status">
