@@ -1,5 +1,5 @@
-//! Each alert of `deploy/prometheus` fires in a real Prometheus when its fault is made. `efctl why` then names the fault and its
-//! mend, and the mend ends it. Each query of the boards in `deploy/grafana` answers.
+//! Each alert of `deploy/prometheus` fires in a real Prometheus when its fault is injected. `efctl why` then names the
+//! fault and its fix, and the fix resolves the alert. Each query of the dashboards in `deploy/grafana` returns data.
 
 mod jobs;
 mod machines;
@@ -12,7 +12,7 @@ use std::process::Command;
 use watch::{RULES, deploy};
 
 #[test]
-fn rules_pass_their_own_tests_and_each_has_one_and_a_real_fault() {
+fn alert_rules_pass_unit_tests_and_each_has_a_fault_test() {
     let promtool = match programs::find("promtool", "prometheus") {
         Ok(promtool) => promtool,
         Err(lack) => return missing("the tests of the alerts", &lack),
@@ -48,7 +48,7 @@ fn commands_in_the_alerts_are_commands_of_efctl() {
     commands.dedup();
     assert!(commands.len() > 10, "{commands:?}");
     for words in commands {
-        // The words before `--help` are parsed first.
+        // The arguments before `--help` are parsed first, so wrong ones still fail.
         Run::new(work.path(), &words[1..]).arg("--help").done().success();
     }
 }

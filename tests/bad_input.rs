@@ -1,5 +1,5 @@
-//! Bad input gets one clear message and the right exit code: 2 for what is wrong with the SQL or the call, 1 for what
-//! is wrong with the data or the machine. The table below is the promise.
+//! Bad input produces one clear message and the right exit code: 2 for errors in the SQL or the command line, 1 for
+//! errors in the data or the machine. The table below specifies the expected behaviour.
 
 use ef_tests::Run;
 use flate2::Compression;
@@ -16,7 +16,7 @@ struct Case {
     sql: String,
     args: &'static [&'static str],
     code: i32,
-    /// What the message must contain, in this order.
+    /// Fragments that the message must contain, in this order.
     says: &'static [&'static str],
 }
 
@@ -163,7 +163,7 @@ fn each_bad_input_gets_one_clear_message_and_its_exit_code() {
 }
 
 #[test]
-fn skipped_rows_are_counted_and_kept() {
+fn skipped_rows_are_counted_and_stored() {
     let work = tempfile::tempdir().expect("a temporary directory");
     inputs(work.path());
     let sql = "CREATE TABLE dead (table_name STRING, file STRING, line BIGINT, raw STRING, error STRING)

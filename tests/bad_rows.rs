@@ -1,5 +1,6 @@
-//! Rows that cannot be decoded: by default the job stops with file, line and reason; an error table gets them, with
-//! the same; `ignore-parse-errors` makes bad fields NULL, skips what is no record, and counts both. The other rows are all there.
+//! Rows that cannot be decoded. By default the job fails with file, line and reason; an error table receives the rows
+//! with the same details; `ignore-parse-errors` sets bad fields to NULL, skips lines that are not records, and counts
+//! both. All other rows arrive.
 
 use ef_tests::Run;
 use ef_tests::rows::{Row, assert_same, directory, ndjson};
@@ -14,7 +15,7 @@ use std::path::Path;
 
 const ROWS: usize = 20_000;
 
-/// (line from 1, its text without the end, what the reason says)
+/// A bad line: its 1-based number, its content without the newline, and a fragment of the expected reason.
 type Bad = (usize, String, &'static str);
 
 fn stream(seed: u64) -> (String, Vec<Row>, Vec<Bad>) {
@@ -98,7 +99,7 @@ fn the_error_table_gets_each_bad_row_with_file_line_and_reason() {
 fn ignored_parse_errors_are_null_fields_or_skipped_rows_and_counted() {
     let seed = seed();
     let (text, mut good, bad) = stream(seed);
-    // `v` may be NULL, `id` may not.
+    // `v` is nullable, `id` is not.
     let (nulled, bad): (Vec<_>, Vec<_>) = bad.into_iter().partition(|(.., reason)| *reason == "v");
     good.extend(nulled.iter().map(|(line, ..)| vec![line.to_string(), String::new()]));
     let work = tempfile::tempdir().expect("a temporary directory");
@@ -117,9 +118,9 @@ fn ignored_parse_errors_are_null_fields_or_skipped_rows_and_counted() {
 }
 
 #[test]
-fn by_default_a_bad_row_stops_the_job_with_its_place() {
+fn by_default_a_bad_row_fails_the_job_with_file_and_line() {
     let seed = seed();
-    // Far behind the first split.
+    // Put the bad row well after the first split.
     let line = SmallRng::seed_from_u64(seed).random_range(ROWS / 2..ROWS);
     let row = |i: usize| format!("{{\"id\":{i},\"v\":{}}}\n", if i == line { "\"high\"" } else { "1" });
     let work = tempfile::tempdir().expect("a temporary directory");

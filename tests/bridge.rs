@@ -1,5 +1,5 @@
-//! The `bridge` connector between real processes: a job below and a job above it give what one process gives, whichever is
-//! killed, and a site that is cut off goes on.
+//! The `bridge` connector between real processes: a sending and a receiving job produce the same result as one process,
+//! whichever is killed, and a disconnected site keeps running.
 
 use ef_tests::disk::Disk;
 use ef_tests::missing::missing;
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 const COLUMNS: &str = "n BIGINT, device STRING, v BIGINT, ts TIMESTAMP(3)";
 
-/// Rows of 50 ms of event time each, up to two seconds out of order. `pace`: rows a second.
+/// Generates one row per 50 ms of event time, up to two seconds out of order. `pace`: rows per second.
 fn datagen(rows: u64, seed: u64, pace: Option<u64>) -> String {
     let pace = pace.map_or(String::new(), |pace| format!("'rows-per-second' = '{pace}', "));
     format!(
@@ -29,7 +29,7 @@ fn datagen(rows: u64, seed: u64, pace: Option<u64>) -> String {
     )
 }
 
-/// Keeps all rows, and sums them up by device and ten seconds.
+/// SQL of the receiving job: stores all rows, and sums them by device and ten-second window.
 fn above(table: &str) -> String {
     format!(
         "SET 'execution.checkpointing.interval' = '200 ms';
@@ -54,12 +54,12 @@ fn below(input: &str, site: &str, address: &str) -> String {
     )
 }
 
-/// Several subtasks below would mix their rows, further than the table above expects.
+/// Starts a job with one subtask: several sending subtasks would reorder rows more than the receiving table's watermark allows.
 fn start(work: &Path, sql: &str) -> Running {
     Run::sql(work, sql).args(&["--state-dir", "state", "-p", "1"]).start().expect("efctl starts")
 }
 
-/// Names of the checkpoints in its state directory.
+/// Lists the checkpoints in the job's state directory.
 fn checkpoints(work: &Path) -> Vec<PathBuf> {
     let entries = |path: PathBuf| std::fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
     entries(work.join("state/jobs")).flat_map(|job| entries(job.join("chk"))).collect()
@@ -76,7 +76,7 @@ fn said(work: &Path) -> String {
 }
 
 #[test]
-fn two_jobs_with_a_bridge_give_what_one_gives_whatever_is_killed_or_cut() {
+fn bridged_jobs_match_single_job_despite_kills_and_link_cuts() {
     const ROWS: u64 = 60_000;
     let seed = seed();
     let mut rng = SmallRng::seed_from_u64(seed);
@@ -109,7 +109,7 @@ fn two_jobs_with_a_bridge_give_what_one_gives_whatever_is_killed_or_cut() {
             }
         }
     }
-    // It ends when all its rows are in checkpoints above.
+    // The sending job ends once the receiving job has checkpointed all its rows.
     let what = format!("EDGEFLOW_SEED={seed}, after {faults:?}");
     let done = site.wait().unwrap_or_else(|error| panic!("{what}: {error}\nabove:\n{}", said(high.path())));
     assert_eq!(done.code, Some(0), "{what}: {}", done.stderr);
@@ -118,7 +118,7 @@ fn two_jobs_with_a_bridge_give_what_one_gives_whatever_is_killed_or_cut() {
     let expected = sorted(&one.path().join("kept"));
     assert_eq!(expected.len() as u64, ROWS);
     let mut sums = sorted(&one.path().join("sums"));
-    // The job above has no end, and its last window none either.
+    // The receiving job is unbounded, so its last window never closes.
     let start_of = |line: &str| line.split(',').next().map(str::to_owned);
     let last = sums.last().and_then(|line| start_of(line));
     sums.retain(|line| start_of(line) != last);
@@ -134,13 +134,13 @@ fn two_jobs_with_a_bridge_give_what_one_gives_whatever_is_killed_or_cut() {
 }
 
 #[test]
-fn sites_go_on_without_the_place_above_and_their_rows_arrive_in_order() {
+fn sites_run_without_their_parent_and_rows_arrive_in_order() {
     const ROWS: u64 = 20_000;
     let port = ports::free(1)[0];
     let sites = ["plant-a", "plant-b"].map(|site| {
         let work = tempfile::tempdir().expect("a temporary directory");
         let sql = below(&datagen(ROWS, 1, Some(10_000)), site, &format!("127.0.0.1:{port}"));
-        // Killed, then stopped in order: neither waits for the place above.
+        // First kill the job, then stop it gracefully: neither waits for the parent.
         for signal in [libc::SIGKILL, libc::SIGINT] {
             let before = checkpoints(work.path());
             let mut running = start(work.path(), &sql);
@@ -178,7 +178,7 @@ fn sites_go_on_without_the_place_above_and_their_rows_arrive_in_order() {
 }
 
 #[test]
-fn site_whose_disk_others_have_filled_waits_and_loses_nothing() {
+fn site_with_externally_filled_disk_waits_and_loses_nothing() {
     const ROWS: u64 = 20_000;
     let [low, high] = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
     let disk = match Disk::new(&low.path().join("state"), 64) {

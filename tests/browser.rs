@@ -1,5 +1,6 @@
-//! A coordinator on this machine asks for no login, and its user opens web pages. No page of another site commands it, reads
-//! from it or learns what it has, neither by its address nor by a host name that leads to it; a page of its own does.
+//! A local coordinator requires no login, and its user browses the web. A page of another origin cannot control it,
+//! read from it or probe its contents, either by its address or by a host name that resolves to it; a same-origin page
+//! can.
 
 use ef_tests::chromium::Chromium;
 use ef_tests::cluster::{Cluster, Options};
@@ -16,7 +17,7 @@ CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second'
 CREATE TABLE result (n BIGINT) WITH ('connector' = 'blackhole');
 INSERT INTO result SELECT n FROM numbers;";
 
-/// One attempt of the page: what it asked, what came, and the text that it could read.
+/// One request of the test page: what it requested, the outcome, and the body that it could read.
 #[derive(Debug)]
 struct Finding {
     what: String,
@@ -24,7 +25,7 @@ struct Finding {
     text: String,
 }
 
-/// What the page tells its site.
+/// Returns the outcomes that the page has posted to its web server.
 fn findings(site: &Http) -> Option<Vec<Finding>> {
     let requests = site.requests();
     let told = requests.iter().find(|request| request.target == "/findings")?;
@@ -37,7 +38,7 @@ fn findings(site: &Http) -> Option<Vec<Finding>> {
 fn site() -> Http {
     Http::start(|_, request| {
         Some(match request.target.split('?').next() {
-            // Closed, the connection is not used for what the page asks of the same name.
+            // Close the connection, so that the page's later requests to the same host name open a new one.
             Some("/") => Answer::new(200, PAGE).header("content-type", "text/html").header("connection", "close"),
             Some("/findings") => Answer::new(200, ""),
             _ => Answer::new(404, ""),
@@ -45,7 +46,7 @@ fn site() -> Http {
     })
 }
 
-/// The jobs run on, and there is no other one.
+/// Asserts that the jobs are still running and that no other job exists.
 #[track_caller]
 fn assert_unharmed(cluster: &Cluster, jobs: &[String]) {
     let listed = cluster.jobs().expect("the coordinator answers");
@@ -58,7 +59,7 @@ fn assert_unharmed(cluster: &Cluster, jobs: &[String]) {
 }
 
 #[test]
-fn coordinator_of_this_machine_obeys_its_own_pages_and_no_others() {
+fn local_coordinator_accepts_only_same_origin_pages() {
     let Some(browser) = Chromium::find("web pages against a coordinator") else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::start(work.path(), Options::patient(2));
@@ -73,10 +74,10 @@ fn coordinator_of_this_machine_obeys_its_own_pages_and_no_others() {
         findings
     };
 
-    // By the coordinator's address.
+    // A cross-origin page uses the coordinator's address.
     let other = site();
     for Finding { what, came, text } in visit(&other.url(), &other, &format!("http://{}", cluster.http())) {
-        // The browser says `opaque` when an answer came that the page may not read: the coordinator was reached.
+        // The browser reports `opaque` for a response that the page may not read: the coordinator was reached.
         let expected = match what.split(' ').next() {
             _ if what.contains("edgeflow.control") => "failed",
             Some("no-cors") => "opaque",
@@ -88,7 +89,7 @@ fn coordinator_of_this_machine_obeys_its_own_pages_and_no_others() {
     }
     assert_unharmed(&cluster, &jobs);
 
-    // By a name of the site's own, which leads to the coordinator once the page is there.
+    // DNS rebinding: the page uses its own host name, which resolves to the coordinator once the page has loaded.
     let other = site();
     let port = rebinding::start(other.address(), cluster.http());
     for Finding { what, came, text } in visit(&format!("http://evil.example:{port}"), &other, "") {
@@ -107,7 +108,7 @@ fn coordinator_of_this_machine_obeys_its_own_pages_and_no_others() {
     }
     assert_unharmed(&cluster, &jobs);
 
-    // The same page and the same way, by a name that is the coordinator's.
+    // Control: the same page and route, with a host name that the coordinator accepts.
     let own = site();
     let port = rebinding::start(own.address(), cluster.http());
     for Finding { what, came, text } in visit(&format!("http://127.0.0.1:{port}"), &own, "") {

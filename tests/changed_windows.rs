@@ -1,5 +1,5 @@
-//! What a job has counted goes on when its text changes: whoever is killed between two texts, and whichever site is away. Only
-//! what is new in a text counts from the change on.
+//! A job keeps its aggregation state when its SQL changes, even if processes are killed between two revisions or a site
+//! is offline. Only the parts that a revision adds start counting at the change.
 
 use ef_tests::cluster::{Cluster, Options, Who};
 use ef_tests::events::{BASE_MS, timestamp};
@@ -14,7 +14,7 @@ use std::path::Path;
 
 const NAME: &str = "presses";
 
-/// Windows of a day and sessions over several tables; each table has a directory.
+/// SQL with one-day windows and session windows over several tables; each table has a directory.
 fn text(backend: &str, tables: &[&str], filter: &str, more: &str) -> String {
     let with = "'connector' = 'filesystem', 'format' = 'json'";
     let table = |name: &&str| {
@@ -48,7 +48,7 @@ fn text(backend: &str, tables: &[&str], filter: &str, more: &str) -> String {
     )
 }
 
-/// A file of rows: `v` from 1 to 9 for each of three keys.
+/// Writes an input file with `v` from 1 to 9 for each of three keys.
 fn write(directory: &Path, table: &str, file: &str) {
     let rows = (0..27).map(|i| {
         let at = timestamp(BASE_MS + i * 1000);
@@ -83,14 +83,14 @@ fn goes_on_over_three_texts(backend: &str) {
         let file = cluster.write_sql(NAME, &sql);
         cluster.efctl(&["submit", &file, "--replace", &job]).success();
     };
-    // Another aggregate.
+    // The second revision changes an aggregate.
     replace(&cluster, text(backend, &["a", "b"], "v > 0", "MAX(v) + COUNT(v)"));
     write("a", "2");
     seen(27);
     restart(&mut cluster);
     write("b", "2");
     seen(27);
-    // One more table, which is read from its beginning, and another filter.
+    // The third revision adds a table, which is read from the start, and changes the filter.
     replace(&cluster, text(backend, &["c", "a", "b"], "v > 6", "MAX(v) + COUNT(v)"));
     seen(9);
     restart(&mut cluster);
@@ -98,9 +98,9 @@ fn goes_on_over_three_texts(backend: &str) {
     seen(2 * 9);
     cluster.drain(&job);
 
-    // Of each key: four files by the first filter, then three files of which 7, 8 and 9 pass.
+    // Per key: four files with the first filter, then three files in which only 7, 8 and 9 pass.
     let (n, total) = (4 * 9 + 3 * 3, 4 * 45 + 3 * 24);
-    // The second text has counted two files of the first four.
+    // The aggregate of the second revision has seen two of the first four files.
     let more = 9 + 2 * 9 + 3 * 3;
     for table in ["days", "sessions"] {
         let found = objects(&directory(&work.path().join(table)));
@@ -115,18 +115,18 @@ fn goes_on_over_three_texts(backend: &str) {
 }
 
 #[test]
-fn open_windows_go_on_over_changed_texts_in_memory() {
+fn open_windows_survive_sql_changes_in_memory() {
     goes_on_over_three_texts("memory");
 }
 
 #[test]
-fn open_windows_go_on_over_changed_texts_in_rocksdb() {
+fn open_windows_survive_sql_changes_in_rocksdb() {
     goes_on_over_three_texts("rocksdb");
 }
 
-/// How many keys have come how often: updates of one count are counted by another one.
+/// Counts how many keys have each count: a second aggregation consumes the updates of the first.
 #[test]
-fn new_count_over_one_that_runs_is_refused_or_both_begin_anew() {
+fn new_count_over_running_count_is_refused_or_both_are_reset() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let text = |result: &str| {
         format!(
@@ -178,9 +178,10 @@ fn new_count_over_one_that_runs_is_refused_or_both_begin_anew() {
     assert_eq!(spread, BTreeMap::from([((1, 2), 1)]), "each of two keys has come once since the change");
 }
 
-/// Sites combine slices of the windows, and the cloud puts them together. Some rows are from before midnight: four days hold all.
+/// Sites pre-aggregate window slices, and the cloud merges them. Some rows are from before midnight: a four-day window
+/// covers all.
 #[test]
-fn windows_of_a_fleet_go_on_although_a_site_was_away_when_their_text_changed() {
+fn fleet_windows_survive_sql_change_while_a_site_is_offline() {
     let seed = seed();
     let mut fleet = Fleet::start(seed, &["plant-a", "plant-b"]);
     let text = |more: &str| {

@@ -1,5 +1,5 @@
-//! Queries that update their rows: the changes that leave add up to the table that a naive recomputation gives, and
-//! of several updates of a key in one batch only the last leaves.
+//! Updating queries: applying the emitted changelog yields the same table as a naive recomputation, and of several
+//! updates of a key in one batch only the last is emitted.
 
 use ef_tests::Run;
 use ef_tests::events::{Reading, readings, readings_ndjson};
@@ -24,7 +24,7 @@ fn by_device(readings: &[Reading]) -> BTreeMap<u32, Vec<f64>> {
     devices
 }
 
-/// Values as text, in the order of `columns`.
+/// Converts objects to rows of strings, in the order of `columns`.
 #[track_caller]
 fn rows(objects: Vec<Object>, columns: &[&str]) -> Vec<Row> {
     let text = |value: &serde_json::Value| value.as_str().map_or_else(|| value.to_string(), String::from);
@@ -42,7 +42,7 @@ fn input(work: &Path, readings: &[Reading]) {
     std::fs::write(work.join("sensor.ndjson"), readings_ndjson(readings)).expect("writable");
 }
 
-/// Runs a query of `SENSOR` in all settings and compares what its changes add up to.
+/// Runs a query over `SENSOR` with all `SETTINGS` and compares its materialized changelog with `expected`.
 fn check(query: &str, seed: u64, readings: &[Reading], columns: &[&str], expected: &[Row]) {
     let work = tempfile::tempdir().expect("a temporary directory");
     input(work.path(), readings);
@@ -76,14 +76,14 @@ fn changes_of_a_group_by_add_up_to_its_table() {
             ]
         })
         .collect();
-    // Names with and without AS.
+    // Column aliases with and without AS.
     let query = "SELECT device_id, COUNT(*) n, AVG(`value`) AS mean, MAX(`value`) AS most, \
                  COUNT(*) FILTER (WHERE `value` > 100) AS high FROM sensor GROUP BY device_id;";
     check(query, seed, &readings, &["device_id", "n", "mean", "most", "high"], &expected);
 }
 
 #[test]
-fn a_group_by_over_a_changelog_takes_back_what_it_counted() {
+fn group_by_over_changelog_applies_retractions() {
     let seed = seed();
     let readings = readings(seed, ROWS, 200, 1, 500);
     let mut sizes: BTreeMap<usize, (u64, u32)> = BTreeMap::new();
@@ -103,7 +103,7 @@ fn a_group_by_over_a_changelog_takes_back_what_it_counted() {
 #[test]
 fn a_filter_over_a_changelog_keeps_the_rows_that_pass_in_the_end() {
     let seed = seed();
-    // One device gets half of the rows, so that it alone passes.
+    // One device gets half of the rows, so that only this device passes the filter.
     let mut readings = readings(seed, ROWS, 20, 1, 500);
     readings.iter_mut().step_by(2).for_each(|r| r.device = 7);
     let least = ROWS / 3;
@@ -127,7 +127,7 @@ fn select_distinct_gives_each_row_once() {
 }
 
 #[test]
-fn updates_of_a_key_within_a_batch_leave_as_one() {
+fn updates_of_a_key_within_a_batch_are_emitted_once() {
     let seed = seed();
     let work = tempfile::tempdir().expect("a temporary directory");
     input(work.path(), &readings(seed, ROWS, 5, 1, 500));
@@ -167,7 +167,7 @@ fn a_changelog_goes_into_files_as_changelog_json() {
         .map(|(device, values)| vec![format!("dev-{device}"), values.len().to_string()])
         .collect();
     let what = format!("EDGEFLOW_SEED={seed}");
-    // Two subtasks write a file each; a key is always in the same one, so the order between files does not matter.
+    // Two subtasks write one file each. A key is always in the same file, so the order of the files does not matter.
     let found = add_up(read("totals")).unwrap_or_else(|e| panic!("{what}: {e}"));
     assert_same(&what, rows(found, &["device", "n"]), totals, 0.0);
     let hot = read("hot");

@@ -1,5 +1,6 @@
-//! Faults by a seed against a cluster of real processes, and the checker's word on what the job wrote. `make chaos` runs
-//! the long one; `EDGEFLOW_SEED` repeats a failed one. And builds with one bug switched on each: the checker must see it.
+//! Injects seeded faults into a cluster of real processes and checks the job's output. `make chaos` runs the long
+//! version; `EDGEFLOW_SEED` reproduces a failure. Further tests each enable one deliberate bug, which the checker must
+//! detect.
 
 use ef_tests::faults::{Failure, Kind, Plan, Report, run, run_over};
 use ef_tests::seed::seed;
@@ -8,7 +9,7 @@ use ef_tests::shared::say;
 use std::path::Path;
 use std::time::Duration;
 
-/// In CI, and whenever nobody says otherwise.
+/// Default number of faults, also used in CI.
 const FAULTS_SHORT: usize = 20;
 
 fn plan(seed: u64) -> Plan {
@@ -42,14 +43,14 @@ fn whatever_fails_every_row_counts_once() {
     let mut plan = Plan { faults, ..plan(seed) };
     if faults > FAULTS_SHORT {
         plan.freeze_ms = 3000..=30_000;
-        // Every file that was ever read is looked at again and again.
+        // Feed less often: the source rescans every file that it has ever read.
         plan.feed_every = Duration::from_secs(1);
     }
     let work = tempfile::tempdir().expect("a temporary directory");
     assert_exact("chaos", &plan, run(work.path(), &plan));
 }
 
-/// With what a Kafka on both sides can do wrong, and without what has nothing to do with it.
+/// A fault plan for a Kafka-to-Kafka job: adds broker faults and omits faults that are unrelated to Kafka.
 fn plan_over_kafka(seed: u64) -> Plan {
     let kinds = [
         Kind::KillWorker,
@@ -69,14 +70,14 @@ fn plan_over_kafka(seed: u64) -> Plan {
 fn whatever_fails_every_row_comes_from_kafka_and_goes_to_kafka_once() {
     let Some(kafka) = Kafka::start("chaos over Kafka", kafka::Options::default()) else { return };
     let (seed, faults) = (seed(), faults());
-    // Commits of which nobody knows what has become of them are rare by themselves.
+    // Drop commit responses on purpose: commits with an unknown outcome are otherwise rare.
     let plan = Plan { faults, worker_flags: flag("--test-kafka-lose-answers"), ..plan_over_kafka(seed) };
     let work = tempfile::tempdir().expect("a temporary directory");
     assert_exact("chaos over Kafka", &plan, run_over(kafka, work.path(), &plan));
 }
 
 #[test]
-fn certificates_and_roots_are_replaced_under_all_of_it() {
+fn certificates_and_roots_rotate_during_faults() {
     let (seed, faults) = (seed(), faults());
     let kinds = [
         Kind::ReplaceRoot,
@@ -113,23 +114,23 @@ fn assert_exact(what: &str, plan: &Plan, ended: Result<Report, Failure>) {
     }
 }
 
-/// Series that a bug has to be seen in.
+/// Number of fault series within which a deliberate bug must be detected.
 const SERIES: u64 = 12;
 
-/// How a bug may show.
+/// The symptoms that count as detecting a deliberate bug.
 #[derive(PartialEq)]
 enum Shows {
     InTheOutput,
-    /// Also by a job that does not go on, because another rule has kept it from doing harm.
+    /// A job that fails or stalls also counts: another safeguard has stopped the bug from corrupting the output.
     SomehowLoudly,
 }
 
-/// Runs series of faults against a build with a bug in it, until one of them shows. Err: what they said, if none did.
+/// Runs fault series with a deliberate bug enabled until one detects it. If none does, the error has their logs.
 fn caught(shows: Shows, kinds: &[Kind], change: impl Fn(&mut Plan)) -> Result<(), String> {
     caught_by(shows, kinds, change, |directory, plan| Some(run(directory, plan)))
 }
 
-/// The same over a broker of its own each; nothing where there is none.
+/// Like `caught`, with a new Kafka broker for each series. Does nothing if Kafka is not available.
 fn caught_over_kafka(shows: Shows, kinds: &[Kind], change: impl Fn(&mut Plan)) -> Result<(), String> {
     caught_by(shows, kinds, change, |directory, plan| {
         let kafka = Kafka::start("bugs in a Kafka sink are seen", kafka::Options::default())?;
@@ -146,7 +147,7 @@ fn caught_by(
     let seed = seed();
     let mut told = format!("EDGEFLOW_SEED={seed}: {SERIES} series of faults were survived");
     for series in 0..SERIES {
-        // Directories only: what is wrong with the store is not what is looked for.
+        // Keep state in a directory: these tests do not look for bugs of the object store.
         let mut plan = Plan {
             faults: 6,
             kinds: kinds.to_vec(),
@@ -154,7 +155,7 @@ fn caught_by(
             parallelism: 2,
             in_s3: false,
             freeze_ms: 3000..=4000,
-            // There is always one in flight that a fault can hit.
+            // A short interval, so that a fault always hits a checkpoint in flight.
             checkpoint_interval: "30 ms".into(),
             ..plan(seed.wrapping_add(series))
         };
@@ -170,7 +171,7 @@ fn caught_by(
                 println!("caught: {what}");
                 return Ok(());
             }
-            // A job that cannot go on has lost nothing silently, but that is not what was asked for.
+            // A stalled job has lost nothing silently, but this test expects wrong output.
             Err(Failure::Job(what)) => told += &format!("\nseries {series}: the job did not go on: {what}"),
             Ok(report) => told += &format!("\nseries {series}: exact\n{}", report.log),
         }
@@ -184,17 +185,17 @@ fn flag(flag: &str) -> Vec<String> {
 
 #[test]
 fn sinks_that_publish_before_completion_are_caught() {
-    // While the store is away no checkpoint completes, and what is published at a barrier is read again after a kill.
+    // While the store is down no checkpoint completes, so rows published at a barrier are read again after a kill.
     let change = |plan: &mut Plan| plan.worker_flags = flag("--test-commit-before-completion");
     let kinds = [Kind::StoreDown, Kind::KillWorker];
     caught(Shows::InTheOutput, &kinds, change).unwrap_or_else(|told| panic!("{told}"));
 }
 
 #[test]
-fn sources_that_do_not_read_again_are_caught() {
+fn sources_that_do_not_replay_are_caught() {
     let change = |plan: &mut Plan| {
         plan.worker_flags = flag("--test-skip-replay");
-        // There is always something to be read again, and by a worker that lives on: the bug is in its memory.
+        // Ensure that there are always rows to replay, and by a surviving worker: the bug is in its in-memory state.
         plan.checkpoint_interval = "1 s".into();
         plan.pause_ms = 1000..=2500;
         (plan.workers, plan.parallelism) = (3, 3);
@@ -206,7 +207,7 @@ fn sources_that_do_not_read_again_are_caught() {
 fn zombies_that_are_not_fenced_are_caught() {
     let change = |plan: &mut Plan| {
         plan.coordinator_flags = flag("--test-skip-fence");
-        // All on one worker: with channels to others, which have left, the zombie's tasks would fail.
+        // Run all tasks on one worker: with channels to other workers, which have moved on, the zombie's tasks would fail.
         plan.parallelism = 1;
     };
     caught(Shows::InTheOutput, &[Kind::FreezeWorker], change).unwrap_or_else(|told| panic!("{told}"));
@@ -215,33 +216,33 @@ fn zombies_that_are_not_fenced_are_caught() {
 #[test]
 fn epochs_that_are_used_twice_are_caught() {
     let change = |plan: &mut Plan| plan.coordinator_flags = flag("--test-reuse-epoch");
-    // Create-only puts refuse a second manifest of an epoch, which stops the job before anything is lost.
+    // Create-only puts reject a second manifest for an epoch, which stops the job before anything is lost.
     caught(Shows::SomehowLoudly, &[Kind::KillWorker, Kind::KillCoordinator], change)
         .unwrap_or_else(|told| panic!("{told}"));
 }
 
 #[test]
-fn markers_that_nobody_looks_at_are_missed() {
+fn ignored_epoch_markers_are_caught() {
     let change = |plan: &mut Plan| plan.worker_flags = flag("--test-kafka-no-marker");
     caught_over_kafka(Shows::InTheOutput, &[Kind::KillWorker, Kind::FreezeBroker], change)
         .unwrap_or_else(|told| panic!("{told}"));
 }
 
 #[test]
-fn unknown_outcomes_that_are_taken_for_failures_are_caught() {
+fn unknown_commit_outcomes_treated_as_failures_are_caught() {
     let change = |plan: &mut Plan| {
         plan.worker_flags = ["--test-kafka-blind-retry", "--test-kafka-lose-answers"].map(String::from).to_vec();
-        // From the beginning of one fault to that of the next: in between commits have to come to their ends again.
+        // Time between the starts of two faults: long enough for commits to complete in between.
         plan.pause_ms = 5000..=8000;
     };
     caught_over_kafka(Shows::InTheOutput, &[Kind::FreezeBroker], change).unwrap_or_else(|told| panic!("{told}"));
 }
 
 #[test]
-fn slots_that_nobody_fences_after_scaling_in_are_caught() {
+fn slots_left_unfenced_after_scaling_in_are_caught() {
     let change = |plan: &mut Plan| {
         plan.worker_flags = flag("--test-kafka-no-fence");
-        // Rows that their subtask could not send any more.
+        // Short pauses leave rows that their subtask has not yet been able to send.
         plan.pause_ms = 200..=600;
     };
     caught_over_kafka(Shows::InTheOutput, &[Kind::FreezeBroker, Kind::Rescale, Kind::KillWorker], change)

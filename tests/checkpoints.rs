@@ -1,5 +1,5 @@
-//! Checkpoints of `efctl run`: Ctrl-C takes a last one and exits with 130, the next run goes on from it; `--restore`
-//! and `--fresh` do what they say; old checkpoints and their files go.
+//! Checkpoints of `efctl run`: Ctrl-C takes a final checkpoint and exits with 130, and the next run resumes from it;
+//! `--restore` and `--fresh` work as documented; old checkpoints and their files are deleted.
 
 use ef_tests::events::{readings, readings_ndjson};
 use ef_tests::rows::directory;
@@ -37,7 +37,7 @@ fn lines(path: &Path) -> usize {
     directory(path).lines().count()
 }
 
-/// Runs the following job until `enough`, then interrupts it.
+/// Runs the job, which monitors a directory, until `enough` returns true, then interrupts it.
 fn follow(work: &Path, args: &[&str], enough: impl Fn() -> bool) -> Done {
     let mut running = Run::sql(work, JOB).args(&["--state-dir", "state"]).args(args).start().expect("efctl starts");
     running.until(enough).expect("the job gets that far");
@@ -46,14 +46,14 @@ fn follow(work: &Path, args: &[&str], enough: impl Fn() -> bool) -> Done {
 }
 
 #[test]
-fn interrupted_job_exits_with_130_and_goes_on_where_it_was() {
+fn interrupted_job_exits_with_130_and_resumes() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
     std::fs::create_dir(work.join("sensor")).expect("writable");
     let all = readings(41, 60_000, 10, 1, 500);
     let (first, second) = all.split_at(30_000);
     let put = |name: &str, text: String| {
-        // Appears in one step, as the source expects of new files.
+        // Create the file atomically, as the source expects of new files.
         std::fs::write(work.join(name), text).expect("writable");
         std::fs::rename(work.join(name), work.join("sensor").join(name)).expect("same disk");
     };
@@ -64,7 +64,7 @@ fn interrupted_job_exits_with_130_and_goes_on_where_it_was() {
     put("b.ndjson", readings_ndjson(second));
     let done = follow(work, &[], || lines(&work.join("result")) >= before + 200);
     assert_eq!(done.code, Some(130), "{}", done.stderr);
-    // Each window once, with all its rows: windows that closed hold 1000 rows of 10 devices.
+    // Each window appears once and is complete: a closed window holds 1000 rows of 10 devices.
     let mut counts = std::collections::BTreeMap::new();
     for line in directory(&work.join("result")).lines() {
         let row: serde_json::Value = serde_json::from_str(line).expect("JSON");
@@ -92,11 +92,11 @@ fn nothing_is_written_twice_and_fresh_starts_empty() {
     let kept = work.join("kept");
     let newest = manifests(&work.join("state")).pop().expect("a checkpoint");
     let first = lines(&work.join("result"));
-    // From the last checkpoint nothing is left to do: interrupted after a checkpoint more, no row is written again.
+    // Nothing is left to do after the last checkpoint: a run that is interrupted one checkpoint later writes no row again.
     let done = follow(work, &[], || manifests(&work.join("state")).pop().as_ref() > Some(&newest));
     assert_eq!(done.code, Some(130), "{}", done.stderr);
     assert_eq!(lines(&work.join("result")), first);
-    // Fresh reads everything again.
+    // `--fresh` reads all input again.
     std::fs::rename(work.join("result"), &kept).expect("same disk");
     let done = follow(work, &["--fresh"], || lines(&work.join("result")) >= 200);
     assert_eq!(done.code, Some(130), "{}", done.stderr);
@@ -127,7 +127,7 @@ fn two_runs_do_not_share_a_state_directory() {
     std::fs::write(work.join("sensor/a.ndjson"), readings_ndjson(&readings(44, 30_000, 10, 1, 500))).expect("writable");
     let mut first = Run::sql(work, JOB).args(&["--state-dir", "state"]).start().expect("efctl starts");
     first.until(|| !manifests(&work.join("state")).is_empty()).expect("a checkpoint comes");
-    // A directory of its own for what it prints; the same state directory.
+    // The second run has its own directory for its output, but the same state directory.
     std::fs::create_dir(work.join("second")).expect("writable");
     let second = Run::sql(&work.join("second"), JOB).args(&["--state-dir", "../state"]).done();
     assert_eq!(second.code, Some(1), "{}", second.stderr);

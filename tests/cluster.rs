@@ -1,6 +1,6 @@
-//! What a cluster promises while nothing is broken: a job runs over several workers as it would in one process; work
-//! waits for workers, and goes where tables, cordons and drains say; commands take names and ids, dry runs change
-//! nothing, and exit codes say how it went.
+//! Behaviour of a cluster without faults: a job gives the same result on several workers as in one process; jobs wait
+//! for workers, and placement respects table options, cordons and drains; commands accept names and ids, dry runs
+//! change nothing, and exit codes report the outcome.
 
 use ef_tests::checker::Checked;
 use ef_tests::cluster::{Cluster, Options, Who, WorkerOptions};
@@ -13,7 +13,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// Runs until somebody ends it.
+/// An unbounded job.
 const ENDLESS: &str = "
 SET 'execution.checkpointing.interval' = '200 ms';
 CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '100');
@@ -27,13 +27,13 @@ fn worker(cluster: &Cluster, id: &str) -> Value {
     workers.into_iter().find(|row| row["id"] == id).unwrap_or_else(|| panic!("no worker {id}"))
 }
 
-/// The workers that run something of a job.
+/// The workers that run at least one subtask in `placement`.
 fn workers_of(placement: &[(String, Vec<String>)]) -> BTreeSet<String> {
     placement.iter().flat_map(|(_, workers)| workers.iter().cloned()).collect()
 }
 
 #[test]
-fn hot_items_over_two_workers_are_those_of_the_recording() {
+fn hot_items_on_two_workers_match_recorded_output() {
     let Some(shared) = shared::folder() else { return };
     let nexmark = shared.join("nexmark");
     let work = tempfile::tempdir().expect("a temporary directory");
@@ -45,7 +45,7 @@ fn hot_items_over_two_workers_are_those_of_the_recording() {
     let mut ran = 0;
     for backend in ["memory", "rocksdb"] {
         let _ = std::fs::remove_dir_all(work.path().join("out"));
-        // Small splits, so that each subtask of the source has some.
+        // Use small splits, so that each source subtask gets some.
         let ddl = ddl.replace("'format' = 'json'", "'format' = 'json', 'source.split-size' = '1mb'");
         let sql = format!("SET 'state.backend' = '{backend}';\n{ddl}\n{query}");
         let job = cluster.submit("q5", &sql, &["-p", "4"]);
@@ -56,7 +56,7 @@ fn hot_items_over_two_workers_are_those_of_the_recording() {
             let log = std::fs::read_to_string(work.path().join(format!("logs/{worker}.err"))).expect("it has a log");
             assert!(log.contains(&format!("a deployment starts job={job}")), "{worker} ran nothing of it:\n{log}");
         }
-        // Shorter than the time between two heartbeats, and counted all the same.
+        // The job is shorter than the heartbeat interval, but its rows must still be counted.
         let counted = || cluster.job(&job).is_some_and(|row| row["rows_in"] == 100_000);
         assert!(wait::until(PATIENCE, counted), "{:#}", cluster.job(&job).unwrap_or_default());
         ran += 1;
@@ -75,7 +75,7 @@ fn undisturbed_job_over_two_workers_counts_every_row_once_and_leaves_nothing_beh
     assert_eq!((found, leftovers), (rows, 0), "EDGEFLOW_SEED={seed}");
 }
 
-/// A job is PENDING from its first moment; why it stays so is known when it could not be placed.
+/// Waits until the job is PENDING with `reason`. A job starts as PENDING; the reason appears only after placement has failed.
 #[track_caller]
 fn wait_pending(cluster: &Cluster, job: &str, reason: &str) {
     let is_it = |row: &Value| row["state"] == "PENDING" && row["reason"].as_str().is_some_and(|r| r.contains(reason));
@@ -117,7 +117,7 @@ fn terminated_worker_exits_with_0_and_its_tasks_go_elsewhere() {
 }
 
 #[test]
-fn tables_say_on_which_tier_and_site_their_tasks_run() {
+fn table_options_select_tier_and_site_of_tasks() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let mut options = Options::workers(2);
     let gateway = &mut options.workers[1];
@@ -147,7 +147,7 @@ fn tables_say_on_which_tier_and_site_their_tasks_run() {
         tasks.as_array().is_some_and(|tasks| tasks.iter().all(|task| task["job"] == *here) && !tasks.is_empty()),
         "{tasks:#}"
     );
-    // Nobody is there; once somebody is, it runs.
+    // No worker is at that site yet; the job runs once one joins.
     let elsewhere = cluster.submit("elsewhere", &sql("plant=b"), &[]);
     wait_pending(&cluster, &elsewhere, "plant=b");
     let mut late = WorkerOptions::new("w3");
@@ -170,7 +170,7 @@ fn drained_worker_has_no_tasks_and_cordoned_ones_get_none() {
     assert_eq!(worker(&following.cluster, drained)["cordoned"], true);
     following.feed(2);
     assert_eq!(workers_of(&following.placement()), BTreeSet::from([other.to_string()]));
-    // The other one is full, and this one takes nothing until it is told to.
+    // The other worker is full, and the drained worker accepts no tasks until it is uncordoned.
     let second = following.cluster.submit("second", ENDLESS, &["-p", "2"]);
     wait_pending(&following.cluster, &second, "slot");
     following.cluster.efctl(&["uncordon", drained]).success();
@@ -184,13 +184,13 @@ fn drained_worker_has_no_tasks_and_cordoned_ones_get_none() {
 fn cancelled_job_has_no_tasks_after_a_second() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::start(work.path(), Options::workers(2));
-    // What runs, not what is said to run.
+    // Count the actual task threads, not the state that the coordinator reports.
     let tasks = || {
         let threads = (0..2).flat_map(|n| cluster.threads(Who::Worker(n)));
         threads.filter(|name| name.starts_with("Source(numb")).count()
     };
     let mut took = Vec::new();
-    // Others use the same cores: one of three must be quick.
+    // Other tests share the cores: it is enough if one of three attempts is fast.
     for _ in 0..3 {
         let job = cluster.submit("endless", ENDLESS, &["-p", "4"]);
         cluster.wait_checkpoint(&job, 0);
@@ -218,7 +218,7 @@ fn drain_fires_the_windows_that_are_open_and_a_plain_stop_does_not() {
         let checked = following.outputs.check(seed, &following.feeder.fed);
         match drain {
             true => drop(checked.unwrap_or_else(|wrong| panic!("{wrong}"))),
-            // All rows are there, and only windows are missing.
+            // All rows have arrived; only window results are missing.
             false => {
                 let text = checked.expect_err("open windows have not fired");
                 assert!(
@@ -232,7 +232,7 @@ fn drain_fires_the_windows_that_are_open_and_a_plain_stop_does_not() {
 }
 
 #[test]
-fn commands_take_names_and_ids_and_say_by_exit_code_how_it_went() {
+fn commands_accept_names_and_ids_and_set_exit_codes() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::start(work.path(), Options::workers(1));
     let id = cluster.submit("endless", ENDLESS, &[]);
@@ -310,7 +310,7 @@ fn after_hundreds_of_checkpoints_the_store_holds_what_the_last_one_needs() {
     let mut following = Following::start_with(seed, Options::workers(2), 2, |job| {
         (job.backend, job.checkpoint_interval) = ("rocksdb".into(), "20 ms".into());
     });
-    // Rows come all the while, so that every checkpoint has something new.
+    // Keep feeding rows, so that every checkpoint has new state.
     let enough = wait::until(8 * PATIENCE, || {
         following.feeder.feed(1);
         wait::nap(Duration::from_millis(100));

@@ -1,5 +1,5 @@
-//! `efctl` as a tool among others: what goes to standard output, the summary for scripts, `explain`, `version`,
-//! `completion`; SET, `${name}` and several INSERTs in one file.
+//! `efctl` as a command-line tool: standard output, the summary for scripts, `explain`, `version` and `completion`;
+//! SET, `${name}` and several INSERTs in one file.
 
 use ef_tests::Run;
 use ef_tests::rows::{Row, assert_same, directory, ndjson};
@@ -75,7 +75,7 @@ fn several_inserts_of_one_file_are_one_job_that_reads_its_source_once() {
     assert!(figure("elapsed_seconds") > 0.0 && figure("cpu_seconds") > 0.0);
     assert!(figure("peak_rss_bytes") > 1e6, "more than a megabyte");
     let checkpoints = &summary["checkpoints"];
-    // Files become visible by checkpoints.
+    // Checkpoints publish the output files, so at least one has completed.
     assert!(checkpoints["completed"].as_u64() >= Some(1), "{summary}");
     assert_eq!(checkpoints["failed"], 0, "{summary}");
     for name in ["last_epoch", "last_duration_ms", "last_bytes"] {
@@ -98,7 +98,7 @@ fn the_summary_table_goes_to_standard_error_unless_quiet() {
 }
 
 #[test]
-fn the_parallelism_of_the_command_line_is_above_that_of_the_file() {
+fn command_line_parallelism_overrides_the_sql_file() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let sql =
         format!("SET 'parallelism.default' = '3'; {NUMBERS} {} INSERT INTO even SELECT n FROM numbers;", sink("even"));
@@ -144,7 +144,7 @@ fn explain_writes_text_json_and_dot() {
     assert!(arrows.iter().all(|(from, to)| nodes.contains(from) && nodes.contains(to)), "{dot}");
 }
 
-/// Names of nodes and pairs of names of edges, one statement a line. Panics at what dot would not read.
+/// Parses DOT with one statement per line into node names and edges. Panics on syntax that Graphviz would reject.
 fn parse_dot(text: &str) -> (Vec<String>, Vec<(String, String)>) {
     let mut lines = text.lines().map(str::trim);
     assert!(lines.next().is_some_and(|line| line.starts_with("digraph") && line.ends_with('{')), "{text}");
@@ -196,7 +196,7 @@ fn sql_comes_from_standard_input_too() {
 }
 
 #[test]
-fn version_and_completion_tell_about_this_build() {
+fn version_and_completion_describe_this_build() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let version = Run::new(work.path(), &["version"]).done().success().stdout;
     assert!(version.starts_with(&format!("efctl {} (", env!("CARGO_PKG_VERSION"))), "{version}");

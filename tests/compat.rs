@@ -1,6 +1,6 @@
-//! What users stored with earlier releases opens whole, and the jobs go on: state directories of `efctl run`, a cluster's
-//! data, its savepoint, the data of a cloud and its site. The samples lie in `../shared/compat`, a folder a release, and in
-//! `released/`.
+//! Data stored by earlier releases is restored completely, and the jobs resume: state directories of `efctl run`, a
+//! cluster's data, its savepoint, and the data of a cloud and its site. The samples are in `../shared/compat`, one
+//! folder per release, and in `released/`.
 
 use ef_tests::cluster::{Cluster, Options};
 use ef_tests::ctl::{Ctl, newest_savepoint};
@@ -12,13 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The samples of a release; None in a user's clone.
+/// The folder with a release's samples; None in a clone without `../shared`.
 fn samples(release: &str) -> Option<PathBuf> {
     Some(shared::folder()?.join("compat").join(release))
 }
 
 const FIRST: &str = "1-fb8fb5d";
-/// With the state of joins, OVER, Top-N, patterns, sessions and sites.
+/// The release whose samples have state of joins, OVER, Top-N, patterns, sessions and sites.
 const SECOND: &str = "2-87444d9";
 
 fn unpack(archive: &Path, into: &Path) {
@@ -50,7 +50,7 @@ fn assert_whole(what: &str, found: &[String], expected: &[String]) {
 }
 
 #[test]
-fn state_directories_of_format_1_go_on_to_the_recorded_rows() {
+fn format_1_state_directories_resume_with_recorded_output() {
     let Some(samples) = samples(FIRST) else { return };
     let expected = lines(&shared::text(&samples.join("expected.ndjson.gz")));
     let work = tempfile::tempdir().expect("a temporary directory");
@@ -66,7 +66,7 @@ fn state_directories_of_format_1_go_on_to_the_recorded_rows() {
     }
 }
 
-/// The rows of these tables, each behind the name of its table, as the sample's `rows.sh` prints them.
+/// The rows of these tables, each prefixed with its table's name, as the sample's `rows.sh` prints them.
 fn rows_of(directory: &Path, tables: &[&str]) -> Vec<String> {
     let named = |table: &&str| {
         let text = ef_tests::rows::directory(&directory.join(table));
@@ -78,7 +78,7 @@ fn rows_of(directory: &Path, tables: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn state_of_every_operator_goes_on_to_the_recorded_rows() {
+fn state_of_every_operator_resumes_with_recorded_output() {
     let Some(samples) = samples(SECOND) else { return };
     const TABLES: [&str; 7] = ["interval", "over", "pattern", "session", "top", "version", "window"];
     let expected = lines(&shared::text(&samples.join("expected.ndjson.gz")));
@@ -108,7 +108,7 @@ fn state_of_every_operator_goes_on_to_the_recorded_rows() {
     }
 }
 
-/// The table that the changes in a directory add up to. Files of different runs are in no order, so insertions count first.
+/// Materializes the changelog in a directory. Files of different runs are unordered, so insertions are applied first.
 fn added_up(directory: &Path) -> Vec<Object> {
     let change = |line: Object| {
         let (kind, row) = (line["op"].as_str().expect("a kind"), line["data"].as_object().expect("a row"));
@@ -120,16 +120,16 @@ fn added_up(directory: &Path) -> Vec<Object> {
 }
 
 #[test]
-fn state_of_changing_results_goes_on_to_the_tables_of_a_whole_run() {
+fn updating_query_state_resumes_and_matches_full_run() {
     assert_goes_on("changing-results", &["join", "top", "last", "sizes", "windows", "halls"]);
 }
 
 #[test]
-fn state_of_figures_goes_on_to_the_tables_of_a_whole_run() {
+fn time_series_aggregate_state_resumes_and_matches_full_run() {
     assert_goes_on("figures", &["windows", "totals", "even", "timed"]);
 }
 
-/// Runs a sample of `released/` to its end with both backends, once with another parallelism.
+/// Runs a sample of `released/` to completion with both state backends, once with a different parallelism.
 fn assert_goes_on(sample: &str, tables: &[&str]) {
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("released");
     let work = tempfile::tempdir().expect("a temporary directory");
@@ -150,9 +150,9 @@ fn assert_goes_on(sample: &str, tables: &[&str]) {
     }
 }
 
-/// Later editions of the planner make another number of `NULLIF(m, 0)`, and another text of a date and an hour.
+/// Later planner editions compute a different number for `NULLIF(m, 0)`, and format a date and an hour differently.
 #[test]
-fn job_goes_on_as_the_version_planned_it_that_has_left_its_state() {
+fn job_resumes_with_the_planner_edition_of_its_state() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join("released/first-edition.tar.gz");
     unpack(&sample, work.path());
@@ -171,11 +171,11 @@ fn job_goes_on_as_the_version_planned_it_that_has_left_its_state() {
     assert!(done.stderr.contains("the job goes on as that version planned it"), "{}", done.stderr);
 }
 
-/// What a cloud and a site have stored names their places and ports.
+/// The directory of the fleet sample. It is fixed, because the stored data of cloud and site contains paths and ports.
 const FLEET: &str = "/srv/edgeflow-compat-2";
 
 #[test]
-fn cloud_and_site_go_on_with_the_rows_that_waited_there() {
+fn cloud_and_site_resume_with_their_backlog() {
     let Some(samples) = samples(SECOND) else { return };
     let Some(home) = home(FLEET) else { return };
     let expected = lines(&shared::text(&samples.join("fleet-expected.ndjson.gz")));
@@ -196,9 +196,9 @@ fn cloud_and_site_go_on_with_the_rows_that_waited_there() {
     std::fs::remove_dir_all(home).expect("ours");
 }
 
-/// An empty directory at this place; None where it cannot be made, which CI does not allow.
+/// Creates an empty directory at this path. Returns None if that fails, or panics in CI.
 fn home(place: &str) -> Option<PathBuf> {
-    // Left by a run that was killed.
+    // Remove the leftovers of a killed run.
     let _ = std::fs::remove_dir_all(place);
     if let Err(error) = std::fs::create_dir_all(place) {
         assert!(std::env::var_os("CI").is_none(), "{place} cannot be made: {error}");
@@ -208,11 +208,11 @@ fn home(place: &str) -> Option<PathBuf> {
     Some(place.into())
 }
 
-/// The log of the sample names the places where it was made.
+/// The directory of the cluster sample. It is fixed, because the sample's log contains absolute paths.
 const HOME: &str = "/srv/edgeflow-compat-1";
 
 #[test]
-fn cluster_of_format_1_goes_on_and_its_savepoint_starts_a_job() {
+fn format_1_cluster_resumes_and_its_savepoint_starts_a_job() {
     let Some(samples) = samples(FIRST) else { return };
     let Some(home) = home(HOME) else { return };
     let expected = lines(&shared::text(&samples.join("expected.ndjson.gz")));
@@ -221,14 +221,14 @@ fn cluster_of_format_1_goes_on_and_its_savepoint_starts_a_job() {
     for (folder, name) in [("coordinator", "data-coordinator"), ("w1", "data-w1"), ("state", "state")] {
         std::os::unix::fs::symlink(stored.join(folder), home.join(name)).expect("ours");
     }
-    // In the directory where the sample was made: its sink has a relative path.
+    // Run in the directory where the sample was created: its sink has a relative path.
     let cluster = Cluster::start(&home, Options::patient(1));
     let savepoint = newest_savepoint(&cluster.savepoints("pumps").expect("the coordinator answers"));
     let savepoint = savepoint.expect("the sample has one");
     cluster.wait_state("pumps", "FINISHED", PATIENCE);
     assert_whole("the job of the cluster", &rows(&stored.join("out")), &expected);
 
-    // A job that starts from a savepoint goes on in the same directory, in files of its own.
+    // A job that starts from a savepoint writes new files into the same directory.
     let out = stored.join("out");
     let before: BTreeSet<PathBuf> = files(&out).collect();
     let sql = shared::text(&samples.join("cluster.sql"));
@@ -239,7 +239,7 @@ fn cluster_of_format_1_goes_on_and_its_savepoint_starts_a_job() {
     let again = lines(&new.collect::<String>());
     let start = |row: &String| row.split('"').nth(5).expect("the start of its window").to_string();
     let starts: BTreeSet<String> = again.iter().map(start).collect();
-    // Around the savepoint each subtask has fired some of its windows before.
+    // Skip the windows around the savepoint: each subtask had already fired some of them.
     let whole_from = starts.iter().nth(2).expect("many windows");
     let later = |rows: &[String]| rows.iter().filter(|row| start(row) >= *whole_from).cloned().collect::<Vec<_>>();
     assert_whole("the job from the savepoint", &later(&again), &later(&expected));

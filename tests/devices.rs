@@ -1,5 +1,5 @@
-//! Programs as devices of a fleet: they join a gateway with a token, work on without it, and get new versions from above and as
-//! files. Each row reaches the cloud once.
+//! Standalone binaries as devices of a fleet: they join a gateway with a token, keep running without it, and get new
+//! versions from their parent or as files. Each row reaches the cloud once.
 
 use ef_tests::ctl::Ctl;
 use ef_tests::fleet::Place;
@@ -15,7 +15,8 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// All rows go to the cloud with `value`, which the device computes. `seen` stays there and tells what has been read.
+/// SQL that sends all rows to the cloud with `value`, which the device computes. The local table `seen` shows which
+/// rows were read.
 fn text(value: &str, more: &str) -> String {
     input(FOLLOW).replace("gateway", "device")
         + &format!(
@@ -36,12 +37,12 @@ struct Device {
     link: Proxy,
     feeder: Feeder,
     process: Option<Process>,
-    /// What the cloud is to have of it.
+    /// The rows that the cloud must receive from this device.
     expected: Vec<String>,
 }
 
 impl Device {
-    /// Kills it if it runs.
+    /// Starts the device's process, killing the previous one if it is running.
     fn start(&mut self, program: &Path, args: &[&str]) {
         self.process = None;
         let mut command = Command::new(program);
@@ -51,7 +52,7 @@ impl Device {
         self.process = Some(process);
     }
 
-    /// Gives it rows, and waits until its job has taken them in. `factor`: what its text makes of an amount.
+    /// Feeds rows to the device and waits until its job has read them. `factor`: the multiplier that its SQL applies to `amount`.
     #[track_caller]
     fn feed(&mut self, factor: i64) {
         self.feeder.feed(1);
@@ -62,7 +63,7 @@ impl Device {
         await_rows(&self.name, &self.directory.join(SEEN), self.expected.len());
     }
 
-    /// Waits until the gateway shows its job so.
+    /// Waits until the device's job, as the gateway lists it, satisfies `is_it`.
     #[track_caller]
     fn await_job(&self, gateway: &Ctl, is_it: impl Fn(&Value) -> bool) {
         let mut last = None;
@@ -83,7 +84,7 @@ impl Drop for Device {
 }
 
 #[test]
-fn devices_below_a_gateway_lose_no_row_over_outages_kills_and_new_versions() {
+fn devices_lose_no_row_across_outages_kills_and_upgrades() {
     let seed = seed();
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
@@ -112,7 +113,7 @@ fn devices_below_a_gateway_lose_no_row_over_outages_kills_and_new_versions() {
     devices.iter().for_each(|device| device.await_job(&gateway, runs(1)));
     devices.iter_mut().for_each(|device| device.feed(2));
 
-    // A device starts and works without its parent, and stays with its text until it is back.
+    // A device starts and runs without its parent, and keeps its revision until it reconnects.
     let [away, swapped, killed] = &mut devices;
     away.link.cut();
     away.start(&first, &[]);
@@ -130,7 +131,7 @@ fn devices_below_a_gateway_lose_no_row_over_outages_kills_and_new_versions() {
     away.await_job(&gateway, runs(2));
     away.feed(3);
 
-    // A new file replaces the text at one device, unless the cloud could not read its rows.
+    // A new binary replaces the SQL on one device, unless the cloud could not read its rows.
     let says =
         |part: &'static str| move |job: &Value| job["reason"].as_str().is_some_and(|reason| reason.contains(part));
     let wider = program::build(work, &text("amount * 4, k", ", k STRING"), &["--tier", "device"]);

@@ -1,4 +1,4 @@
-//! Documents in a real OpenSearch: whatever breaks, an index holds what the changes of the query add up to.
+//! The Elasticsearch sink against a real OpenSearch: despite failures, an index equals the query's materialized changelog.
 
 use crate::{example, manual};
 use ef_tests::Run;
@@ -22,7 +22,7 @@ fn an_index_is_the_table_of_the_query() {
     let Some(server) = OpenSearch::start("documents in OpenSearch") else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     let seed = seed();
-    // The first one makes the index.
+    // Create the index with the first request.
     server.ask("PUT", "/totals-2026", "").expect("it answers");
     let address = server.address();
     let partial = Arc::new(AtomicUsize::new(0));
@@ -41,7 +41,7 @@ fn an_index_is_the_table_of_the_query() {
     assert!(printed.ends_with("{\"count\":3}"), "{printed}");
 }
 
-/// Takes some items of a bulk request only: an answer with errors in the middle.
+/// Accepts only some items of a bulk request, and returns a response with errors for the others.
 fn busy(address: &str, rng: &mut SmallRng, request: &Request) -> Option<Answer> {
     if rng.random_range(0..4) > 0 {
         return None;
@@ -76,7 +76,7 @@ fn numbers(pace: &str) -> String {
     )
 }
 
-/// Requests that are refused, cut off or taken in part, and kill -9 of the job.
+/// Injects rejected, interrupted and partially accepted requests, and kills the job with kill -9.
 fn updated_rows_survive_50_failures(hook: &Http, partial: &AtomicUsize, server: &OpenSearch, work: &Path) {
     let sql = format!(
         "{} CREATE TABLE totals (device BIGINT, n BIGINT, latest BIGINT, PRIMARY KEY (device) NOT ENFORCED) WITH (
@@ -110,7 +110,7 @@ fn updated_rows_survive_50_failures(hook: &Http, partial: &AtomicUsize, server: 
     assert_eq!(server.documents("totals-2026").expect("it answers"), (0..DEVICES).map(total).collect());
 }
 
-/// How many devices have which count: the document of a count goes with its last device.
+/// Counts the devices that have each count: a count's document is deleted when no device has that count any more.
 fn deleted_rows_are_gone(hook: &Http, server: &OpenSearch, work: &Path) {
     let sql = format!(
         "{} CREATE TABLE sizes (n BIGINT, devices BIGINT, PRIMARY KEY (n) NOT ENFORCED) WITH (
@@ -140,7 +140,7 @@ fn values_read_back_equal(server: &OpenSearch, work: &Path) {
     let rows: Vec<Value> = texts.iter().enumerate().map(row).collect();
     let lines: Vec<String> = rows.iter().map(Value::to_string).collect();
     std::fs::write(work.join("odd.ndjson"), lines.join("\n")).expect("writable");
-    // The server itself would take the first number for a FLOAT, and refuse others.
+    // Set the mapping: dynamic mapping would infer FLOAT from the first number and reject other numbers.
     let mapping = json!({"mappings": {"properties": {"d": {"type": "double"}}}}).to_string();
     server.ask("PUT", "/odd-2026-03", &mapping).expect("it answers");
     let columns = "id BIGINT, s STRING, n BIGINT, d DOUBLE, b BOOLEAN, none STRING, ts TIMESTAMP(3)";

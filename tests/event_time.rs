@@ -1,5 +1,5 @@
-//! Event time as it is out there: a clock in 2036, readings that stop, days of 23 and 25 hours, options that are not known;
-//! and a coordinator that finds its jobs' checkpoints in another place.
+//! Event time in real-world conditions: a clock in 2036, readings that stop, days of 23 and 25 hours, unknown options;
+//! and a coordinator whose jobs have their checkpoints in another location.
 
 use ef_tests::cluster::{Cluster, Options, StateAt, Who};
 use ef_tests::events::{BASE_MS, timestamp};
@@ -16,7 +16,7 @@ const HOUR: i64 = 3_600_000;
 
 const START: i64 = BASE_MS;
 
-/// What a clock of 32 bits shows that has started again, and the hour of that.
+/// The time that a 32-bit clock shows after wrapping around, and the start of that hour.
 const WRONG: [&str; 2] = ["2036-02-07 06:28:16.000", "2036-02-07 06:00:00.000"];
 
 /// (start, count) of the windows that a run has printed.
@@ -29,7 +29,7 @@ fn windows(text: &str) -> BTreeMap<String, u64> {
     })
 }
 
-/// A message a second of three boards, of which number 5000 has the wrong clock.
+/// Runs a job over one message per second from three devices. Message 5000 has a wrong timestamp.
 fn boards(work: &Path, options: &str) -> Done {
     let time = |i: i64| if i == 5_000 { WRONG[0].to_string() } else { timestamp(START + i * 1_000) };
     let rows: String = (0..30_000).map(|i| format!("{{\"ts\":\"{}\"}}\n", time(i))).collect();
@@ -60,7 +60,7 @@ fn one_clock_in_2036_makes_no_other_device_late() {
 }
 
 #[test]
-fn rule_that_is_switched_off_lets_one_clock_end_the_hour_and_that_is_told_at_once() {
+fn disabled_rule_lets_one_wrong_clock_close_the_window_with_a_warning() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let done = boards(work.path(), ", 'watermark.max-ahead' = '0 s'");
     assert!(json(&work.path().join("summary.json"))["late_rows"].as_u64() > Some(20_000));
@@ -68,7 +68,7 @@ fn rule_that_is_switched_off_lets_one_clock_end_the_hour_and_that_is_told_at_onc
     assert!(told.len() == 1 && told[0].contains("event time was at 2036-02-07 06:28:06"), "{}", done.stderr);
 }
 
-/// Boards whose clocks agree: at each millisecond all of them report, the first one twice.
+/// Readings of devices with synchronized clocks: all report every millisecond, the first device twice.
 fn reports(moments: i64) -> Vec<(i64, i64, i64)> {
     (0..moments).flat_map(|at| [0, 0, 1, 2, 3].into_iter().zip(0..).map(move |(k, n)| (k, at * 5 + n, at))).collect()
 }
@@ -80,7 +80,7 @@ fn write_reports(work: &Path, reports: &[(i64, i64, i64)]) {
     file.write_all(reports.iter().map(row).collect::<String>().as_bytes()).expect("writable");
 }
 
-/// The integers of these columns in what a sink has written, sorted.
+/// The sorted integer values of these columns in a sink's output.
 fn numbers(work: &Path, table: &str, columns: &[&str]) -> Vec<Vec<i64>> {
     let rows = objects(&directory(&work.join(table)));
     let row =
@@ -91,7 +91,7 @@ fn numbers(work: &Path, table: &str, columns: &[&str]) -> Vec<Vec<i64>> {
 }
 
 #[test]
-fn row_as_new_as_the_newest_is_never_late() {
+fn row_with_the_max_timestamp_is_never_late() {
     const MOMENTS: i64 = 1_500;
     let reports = reports(MOMENTS);
     let sql = "
@@ -120,7 +120,7 @@ fn row_as_new_as_the_newest_is_never_late() {
         let work = tempfile::tempdir().expect("a temporary directory");
         let work = work.path();
         write_reports(work, &reports);
-        // By row, as a live source is judged.
+        // Streaming mode checks lateness row by row, as for a live source.
         let sql = format!("SET 'execution.runtime-mode' = 'streaming'; {sql}");
         let args = ["-p", parallelism, "--summary-json", "summary.json"];
         Run::sql(work, &sql).args(&args).done().success();
@@ -156,7 +156,7 @@ fn newest_row_of_a_live_source_does_not_wait_for_the_next_one() {
         WITH ('connector' = 'filesystem', 'path' = 'in', 'format' = 'json', 'source.monitor-interval' = '20 ms'IDLE);
         CREATE TABLE sums (v INT, total BIGINT) WITH ('connector' = 'filesystem', 'path' = 'sums', 'format' = 'json');
         INSERT INTO sums SELECT v, SUM(v) OVER (PARTITION BY k ORDER BY ts) FROM t;";
-    // Subtasks without a file hold back event time until they are idle.
+    // Subtasks without a file hold back the watermark until they become idle.
     for (parallelism, idle) in [("1", ""), ("3", ", 'scan.watermark.idle-timeout' = '100 ms'")] {
         let _ = std::fs::remove_dir_all(work.join("in"));
         let _ = std::fs::remove_dir_all(work.join("sums"));
@@ -165,7 +165,7 @@ fn newest_row_of_a_live_source_does_not_wait_for_the_next_one() {
             Run::sql(work, &sql.replace("IDLE", idle)).args(&["-p", parallelism]).start().expect("efctl starts");
         let sums = || numbers(work, "sums", &["v", "total"]);
         running.until(|| sums().len() >= 2).expect("it runs");
-        // Another one of the same time, and one of another key.
+        // Add a row with the same timestamp, and a row with another key.
         write_reports(work, &[(1, 4, 5), (2, 8, 5)]);
         running.until(|| sums().len() >= 4).expect("it runs");
         assert_eq!(sums(), [[1, 1], [2, 3], [4, 7], [8, 8]], "-p {parallelism}");
@@ -175,7 +175,7 @@ fn newest_row_of_a_live_source_does_not_wait_for_the_next_one() {
 }
 
 #[test]
-fn last_window_comes_out_when_readings_stop_and_what_comes_later_is_not_lost() {
+fn last_window_fires_when_input_stops_and_later_rows_are_not_lost() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
     std::fs::create_dir(work.join("in")).expect("writable");
@@ -207,7 +207,7 @@ fn last_window_comes_out_when_readings_stop_and_what_comes_later_is_not_lost() {
     let mut expected = vec![window(0, 5), window(5, 5), window(10, 2)];
     running.until(|| counts().len() >= 3).expect("it runs");
     assert_eq!(counts(), expected);
-    // What a gateway that was cut off has kept: the open window is whole now, and no row is late.
+    // A reconnected gateway sends its backlog: the open window is now complete, and no row is late.
     feed(12..26);
     expected.extend([window(10, 5), window(15, 5), window(20, 5)]);
     running.until(|| counts().len() >= 6).expect("it runs");
@@ -217,10 +217,10 @@ fn last_window_comes_out_when_readings_stop_and_what_comes_later_is_not_lost() {
     assert!(!done.stderr.contains("late"), "{}", done.stderr);
 }
 
-/// Readings every half an hour over the two weekends at which Oslo's clocks change, and what comes of them by `query`.
+/// Runs `query` over half-hourly readings from the two weekends on which Oslo's clocks change.
 fn in_oslo(query: &str) -> Vec<ef_tests::table::Object> {
     let work = tempfile::tempdir().expect("a temporary directory");
-    // Two days each from a local midnight on, the second of 23 and of 25 hours.
+    // Two periods of two days from local midnight. The second day has 23 hours in one period and 25 in the other.
     let days = [(1_743_202_800_000i64, 94), (1_761_343_200_000, 98)];
     let rows = days.iter().flat_map(|(from, count)| (0..*count).map(move |i| from + i * HOUR / 2));
     let rows: String = rows.map(|ms| format!("{{\"ms\":{ms}}}\n")).collect();
@@ -257,7 +257,7 @@ fn days_of_23_and_25_hours_are_windows_from_midnight_to_midnight() {
 }
 
 #[test]
-fn functions_of_instants_say_what_the_clocks_show() {
+fn functions_of_instants_return_local_time() {
     let found = in_oslo(
         "SELECT DATE_FORMAT(ts, 'yyyy-MM-dd HH:mm') AS f, EXTRACT(HOUR FROM ts) AS h, CAST(ts AS DATE) AS d,
            CAST(CAST(CAST(ts AS TIMESTAMP(3)) AS TIMESTAMP_LTZ(3)) AS STRING) AS back
@@ -266,7 +266,7 @@ fn functions_of_instants_say_what_the_clocks_show() {
     let text = |row: &ef_tests::table::Object, key: &str| row[key].as_str().expect("a text").to_string();
     let found: Vec<(String, Option<u64>, String, String)> =
         found.iter().map(|row| (text(row, "f"), row["h"].as_u64(), text(row, "d"), text(row, "back"))).collect();
-    // The hour exists twice; back from the wall's time the first is meant, which shows the same.
+    // The hour occurs twice. Converting the local time back picks the first occurrence, which prints the same.
     let expected = [("02:30", 2), ("02:00", 2), ("02:30", 2), ("03:00", 3)].map(|(time, hour)| {
         let day = "2025-10-26".to_string();
         (format!("{day} {time}"), Some(hour), day.clone(), format!("{day} {time}:00.000"))
@@ -275,7 +275,7 @@ fn functions_of_instants_say_what_the_clocks_show() {
 }
 
 #[test]
-fn options_that_are_not_known_are_passed_over_with_a_notice() {
+fn unknown_options_are_ignored_with_a_notice() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let sql = "SET 'sql-client.execution.result-mode' = 'tableau'; SET 'state.backnd' = 'rocksdb';
         CREATE TABLE t (id INT) WITH ('connector' = 'datagen', 'number-of-rows' = '3'); SELECT COUNT(*) AS n FROM t;";
@@ -288,7 +288,7 @@ fn options_that_are_not_known_are_passed_over_with_a_notice() {
 }
 
 #[test]
-fn coordinator_with_another_state_goes_on_from_where_the_checkpoints_are() {
+fn coordinator_with_new_state_location_finds_existing_checkpoints() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = Cluster::start(work.path(), Options::workers(1));
     let sql = "
@@ -303,7 +303,7 @@ fn coordinator_with_another_state_goes_on_from_where_the_checkpoints_are() {
         cluster.wait_checkpoint(&job, newest + 1);
     };
     goes_on(&cluster);
-    // A new place for new jobs: this one's checkpoints stay where they are.
+    // A new state location applies to new jobs: this job's checkpoints stay where they are.
     let at = |name: &str| {
         let files = work.path().join(name);
         StateAt::S3 { url: files.display().to_string(), environment: vec![], files }
@@ -320,7 +320,7 @@ fn coordinator_with_another_state_goes_on_from_where_the_checkpoints_are() {
     restart(&mut cluster, at("other"));
     goes_on(&cluster);
     assert!(!cluster.job_files(&job).exists());
-    // The old place has been moved.
+    // Now move the old state directory.
     all.iter().for_each(|who| cluster.kill(*who));
     std::fs::rename(work.path().join("state"), work.path().join("moved")).expect("it may be moved");
     restart(&mut cluster, at("moved"));

@@ -1,5 +1,6 @@
-//! kill -9 at twenty random moments of a file-to-file window job, restarted each time: the output equals the uncut
-//! run's, byte for byte after sorting. A build that publishes before its checkpoint has completed fails the same check.
+//! Kills a file-to-file window job with kill -9 at twenty random moments and restarts it each time: the sorted output
+//! equals that of an uninterrupted run, byte for byte. A build that publishes before its checkpoint has completed fails
+//! the same check.
 
 use ef_tests::events::{readings, readings_ndjson};
 use ef_tests::rows::directory;
@@ -34,7 +35,7 @@ fn sorted(path: &Path) -> Vec<String> {
     lines
 }
 
-/// What switches the bug on.
+/// The environment variable that enables the deliberate bug of committing early.
 const EARLY: (&str, &str) = ("EDGEFLOW_TEST_COMMIT_BEFORE_COMPLETION", "1");
 
 fn start(work: &Path, backend: &str, out: &str, bug: Option<(&str, &str)>) -> Running {
@@ -44,14 +45,14 @@ fn start(work: &Path, backend: &str, out: &str, bug: Option<(&str, &str)>) -> Ru
     bug.into_iter().fold(run, |run, (key, value)| run.env(key, value)).start().expect("efctl starts")
 }
 
-/// Kills the job at random moments and restarts it until it has ended, again from the start until there were `KILLS`
-/// kills. Ok(how often it ended), or how the output differs from the uncut run's.
+/// Kills the job at random moments and restarts it until it finishes, and repeats that from scratch until `KILLS` kills
+/// have happened. Returns how often the job finished, or how its output differs from the uninterrupted run's.
 fn kill_and_compare(seed: u64, backend: &str, bug: Option<(&str, &str)>) -> Result<usize, String> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
     std::fs::create_dir(work.join("sensor")).expect("writable");
-    // Two files of the same times, so that both subtasks and all lanes are in use.
+    // Two files with the same time range, so that both subtasks and all splits are in use.
     for (part, seed) in [("a", 31u64), ("b", 32)] {
         let text = readings_ndjson(&readings(seed, 700_000, 200, 1, 3000));
         std::fs::write(work.join(format!("sensor/{part}.ndjson")), text).expect("writable");
@@ -67,7 +68,7 @@ fn kill_and_compare(seed: u64, backend: &str, bug: Option<(&str, &str)>) -> Resu
     while kills < KILLS {
         let out = format!("cut{ends}");
         loop {
-            // Long enough to have started, short enough to hit the middle of what is left.
+            // Wait long enough for the job to start, but kill it before it finishes the remaining input.
             let until = Instant::now() + Duration::from_millis(rng.random_range(50..longest));
             let mut running = start(work, backend, &out, bug);
             running.until(|| kills < KILLS && Instant::now() >= until).expect("it runs or ends");
@@ -108,7 +109,7 @@ fn seed() -> u64 {
 }
 
 #[test]
-fn output_after_kills_equals_the_uncut_runs() {
+fn output_after_kills_equals_uninterrupted_run() {
     let seed = seed();
     for backend in ["memory", "rocksdb"] {
         match kill_and_compare(seed, backend, None) {
@@ -121,7 +122,7 @@ fn output_after_kills_equals_the_uncut_runs() {
 #[test]
 fn publishing_before_completion_is_caught() {
     let seed = seed();
-    // A kill between barrier and completion is a matter of luck; a few series of twenty make it certain enough.
+    // A kill rarely falls between barrier and completion; a few series of twenty kills make that almost certain.
     let caught = (0..5).any(|i| kill_and_compare(seed.wrapping_add(i), "memory", Some(EARLY)).is_err());
     assert!(caught, "EDGEFLOW_SEED={seed}: the checker did not see rows published twice");
 }

@@ -1,4 +1,4 @@
-//! The examples under `deploy/examples`, by their scripts: what they say they have found is what their sensors planted.
+//! Runs the scripts of the examples in `deploy/examples`: each must report the anomalies that its simulated sensors injected.
 
 use ef_tests::missing::missing;
 use ef_tests::servers::programs;
@@ -11,13 +11,13 @@ use std::process::{Command, Stdio};
 const READINGS: u64 = 72_000;
 const READINGS_PER_MINUTE: u64 = 12_000;
 
-/// As `sensors.sql` says.
+/// The pumps with an injected anomaly, as defined in `sensors.sql`.
 fn planted() -> BTreeSet<u64> {
     let is_planted = |minute: u64, pump: u64| (minute * 7 + pump * 13).is_multiple_of(37);
     (0..READINGS / READINGS_PER_MINUTE).flat_map(|m| (0..20).filter(move |pump| is_planted(m, *pump))).collect()
 }
 
-/// What a script below `deploy/examples` prints.
+/// Runs a script in `deploy/examples` and returns its output.
 fn printed(script: &str, args: &[&str]) -> String {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/examples").join(script);
     let mut command = Command::new("timeout");
@@ -32,7 +32,7 @@ fn rows(name: &str) -> Vec<Object> {
     objects(&printed(&format!("{name}/run.sh"), &[]))
 }
 
-/// Runs the script that writes to a database under fifty kills. Returns the name of the table that it has filled.
+/// Runs the script that writes to a database while its job is killed fifty times. Returns the name of the table that it filled.
 pub fn fifty_kills(database: &str, args: &[&str]) -> String {
     let printed = printed(&format!("databases/{database}.sh"), args);
     let table = printed.strip_suffix(": each of 60000 rows is there once after 50 kills\n");
@@ -54,7 +54,7 @@ fn machine_protection_finds_each_press_that_shook() {
 
 #[test]
 fn footfall_shows_the_busiest_three_of_each_hour_beside_the_day_before() {
-    // As the script makes them: a count every ten minutes.
+    // Recompute the script's input: one count every ten minutes.
     let people = |day: u64, hour: u64, door: u64| -> u64 {
         (0..6).map(|part| ((hour * 60 + part * 10) * door + day * 17 + door * door * 5) % 23).sum()
     };
@@ -82,13 +82,13 @@ fn footfall_shows_the_busiest_three_of_each_hour_beside_the_day_before() {
 }
 
 #[test]
-fn energy_of_each_day_is_what_the_house_has_counted_and_the_broken_heat_pump_is_found() {
+fn energy_example_matches_daily_meter_and_finds_broken_heat_pump() {
     for program in ["mosquitto", "python3"] {
         if let Err(lack) = programs::find(program, program) {
             return missing("the example of energy", &lack);
         }
     }
-    // The script compares the days.
+    // The script itself checks the daily totals.
     let rows = rows("energy");
     let alarms: Vec<_> =
         rows[2..].iter().map(|row| (row["hour"].as_str(), row["minutes_without_heat"].as_f64())).collect();
@@ -110,7 +110,7 @@ fn fleet_ends_with_equal_results_and_leaves_nothing() {
     for part in ["AWAY", "waits for the cloud: ", "\nequal: ", "of 9000 readings", "readings that shake once"] {
         assert!(stdout.contains(part), "`{part}` is not in\n{stdout}\n{stderr}");
     }
-    // The cloud does not take a site that is away for one where nothing waits.
+    // The cloud must not show an empty backlog for an offline site.
     let away = stdout.lines().find(|line| line.contains(" AWAY ")).expect("checked above");
     assert_ne!(away.split_whitespace().nth(5), Some("0"), "{stdout}");
     assert_eq!(std::fs::read_dir(temporary.path()).expect("it is there").count(), 0, "{stdout}");
@@ -127,7 +127,7 @@ fn predictive_maintenance_finds_the_planted_pumps_and_no_others() {
     let what = "the example of predictive maintenance";
     let programs = [
         ("java", "default-jre-headless"),
-        // The script asks for it even where KAFKA_HOME is set.
+        // The script requires Maven even if KAFKA_HOME is set.
         ("mvn", "maven"),
         ("mosquitto", "mosquitto"),
         ("redis-server", "redis-server"),
@@ -139,10 +139,10 @@ fn predictive_maintenance_finds_the_planted_pumps_and_no_others() {
         }
     }
     let efctl = ef_tests::efctl();
-    // target/<profile>/efctl; Maven's part of the script goes where the rest of the build is.
+    // `efctl` is target/<profile>/efctl; the script puts its Maven files into the same target directory.
     let target = efctl.parent().and_then(Path::parent).expect("it is in a target directory");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/examples/predictive-maintenance/run.sh");
-    // Ended so, it ends what it has started.
+    // When `timeout` terminates the script, the script stops the processes that it started.
     let mut command = Command::new("timeout");
     command.args(["-k", "10", "400", "sh"]).arg(script).arg(READINGS.to_string()).stdin(Stdio::null());
     command.env("CARGO_TARGET_DIR", target).env("EFCTL", &efctl);
@@ -159,11 +159,11 @@ fn predictive_maintenance_finds_the_planted_pumps_and_no_others() {
         let line = stdout.lines().find_map(|line| line.strip_prefix(topic)).unwrap_or_else(|| panic!("{stdout}"));
         line.split_whitespace().next().and_then(|n| n.parse().ok()).expect("a number")
     };
-    // Each runs hot for half a minute: six windows of five seconds, and those it is weak in may be missed.
+    // Each faulty pump runs hot for half a minute: six five-second windows, of which those with a weak signal may be missed.
     let pumps = planted().len() as u64;
     let alerts = count("alert-signals: ");
     assert!((3 * pumps..=7 * pumps).contains(&alerts), "{alerts} alerts of {pumps} pumps\n{stdout}");
-    // The first five minutes of twenty pumps; those before, which disorder made, are more.
+    // One row per pump (twenty) for the first five minutes; out-of-order readings add rows for the window before.
     assert!(count("pump-health-5min: ") >= 20, "{stdout}");
     let in_redis: BTreeSet<u64> = stdout
         .lines()

@@ -1,5 +1,5 @@
-//! What an expression gives does not depend on where it stands: a cast in WHERE, over a constant or in a column is the
-//! same cast. And what a table declares NOT NULL stays so.
+//! An expression's value does not depend on where it appears: a cast behaves the same in WHERE, on a constant and on a
+//! column. NOT NULL constraints of tables are enforced.
 
 use ef_tests::Run;
 use ef_tests::rows::directory;
@@ -73,7 +73,7 @@ fn a_constant_is_cast_as_a_column_is() {
 }
 
 #[test]
-fn an_average_of_whole_numbers_is_cut_towards_zero() {
+fn integer_average_is_truncated_towards_zero() {
     let work = work();
     let average = |arg: &str| {
         let sql = format!(
@@ -89,7 +89,7 @@ fn an_average_of_whole_numbers_is_cut_towards_zero() {
 }
 
 #[test]
-fn null_for_a_not_null_column_fails_or_is_left_out_as_set() {
+fn null_in_not_null_column_fails_or_is_dropped_as_configured() {
     let work = work();
     let work = work.path();
     let sql = |enforcer: &str| {

@@ -1,5 +1,5 @@
-//! What a cluster promises when something is lost or changed while a job runs: a worker, a coordinator, the parallelism,
-//! the SQL. Every row still counts once.
+//! Every row counts exactly once when a worker or the coordinator is lost, or the parallelism or the SQL changes, while
+//! a job runs.
 
 use ef_tests::cluster::{Options, Who};
 use ef_tests::following::Following;
@@ -9,19 +9,19 @@ use ef_tests::table::objects;
 use ef_tests::wait::PATIENCE;
 use std::collections::BTreeMap;
 
-/// The number of a worker that runs some of the job.
+/// The index of a worker that runs tasks of the job.
 fn busy_worker(following: &Following) -> usize {
     following.cluster.busy_worker(&following.id).expect("somebody runs it")
 }
 
 #[test]
-fn job_of_a_killed_worker_goes_on_from_the_last_checkpoint() {
+fn job_of_killed_worker_resumes_from_last_checkpoint() {
     let seed = seed();
     for backend in ["memory", "rocksdb"] {
         let mut following = Following::start_with(seed, Options::workers(2), 2, |job| job.backend = backend.into());
         following.feed(4);
         let killed = busy_worker(&following);
-        // In the middle of rows that no checkpoint holds yet.
+        // Kill the worker while it has rows that are not checkpointed yet.
         following.feeder.feed(4);
         following.cluster.kill(Who::Worker(killed));
         following.feed(4);
@@ -33,12 +33,12 @@ fn job_of_a_killed_worker_goes_on_from_the_last_checkpoint() {
 }
 
 #[test]
-fn worker_that_comes_back_under_its_name_starts_empty_handed() {
+fn worker_that_rejoins_under_its_name_starts_without_tasks() {
     let seed = seed();
     let mut following = Following::start(seed, Options::workers(1), 2);
     following.feed(4);
     following.cluster.kill(Who::Worker(0));
-    // Sooner than its heartbeats are missed.
+    // Restart the worker before its heartbeat times out.
     following.cluster.restart(Who::Worker(0));
     following.feed(4);
     assert!(following.row()["restarts"].as_u64() >= Some(1));
@@ -46,7 +46,7 @@ fn worker_that_comes_back_under_its_name_starts_empty_handed() {
 }
 
 #[test]
-fn tasks_go_on_while_the_coordinator_is_away_and_are_not_deployed_again() {
+fn tasks_keep_running_without_coordinator_and_are_not_redeployed() {
     let seed = seed();
     let mut following = Following::start(seed, Options::patient(2), 4);
     following.feed(4);
@@ -74,7 +74,7 @@ fn frozen_worker_that_wakes_up_publishes_nothing_twice() {
     let frozen = busy_worker(&following);
     following.feeder.feed(4);
     following.cluster.freeze(Who::Worker(frozen));
-    // The other one has taken over, and has published what the frozen one had read.
+    // The other worker has taken over, and has published the rows that the frozen worker had read.
     following.feed(4);
     following.cluster.thaw(Who::Worker(frozen));
     following.feed(4);
@@ -99,7 +99,7 @@ fn rescaled_job_counts_every_row_once() {
         following.cluster.wait_job(&following.id, &format!("parallelism {parallelism}"), PATIENCE, is_it);
         following.feed(4);
         let placed = following.placement();
-        // One that has not been placed yet has no name.
+        // A subtask that is not placed yet has an empty worker name.
         let on = |workers: &Vec<String>| workers.iter().filter(|worker| !worker.is_empty()).count();
         let widest = placed.iter().map(|(_, workers)| on(workers)).max();
         assert_eq!(widest, Some(parallelism), "EDGEFLOW_SEED={seed}: {placed:?}");
@@ -108,7 +108,7 @@ fn rescaled_job_counts_every_row_once() {
 }
 
 #[test]
-fn next_version_of_the_sql_goes_on_from_a_savepoint_at_another_parallelism() {
+fn new_sql_resumes_from_savepoint_at_another_parallelism() {
     let seed = seed();
     let mut following = Following::start(seed, Options::workers(2), 2);
     following.feed(6);
@@ -117,7 +117,7 @@ fn next_version_of_the_sql_goes_on_from_a_savepoint_at_another_parallelism() {
     following.outputs.next_generation();
     let (sql, cluster) = (following.job.sql_version_2(), &following.cluster);
     let args = ["-p", "3", "--from-savepoint", &savepoint];
-    // What would become of the state, before anything starts.
+    // A dry run shows what would happen to the state.
     let file = cluster.write_sql("version2", &sql);
     let dry = cluster.efctl(&[&["submit", &file, "--dry-run"], args.as_slice()].concat()).success();
     let line = dry.stdout.lines().find(|line| line.contains(" left behind, ")).expect("what becomes of the state");
@@ -132,11 +132,11 @@ fn next_version_of_the_sql_goes_on_from_a_savepoint_at_another_parallelism() {
     assert_eq!(following.describe()["restored_from"].as_str().map(|from| from.is_empty()), Some(false));
     let (counts, echo, fed) = (following.job.counts(), following.job.echo(), following.feeder.fed.len() + 2 * 200);
     following.end();
-    // The column that was added, of the rows that came since.
+    // Only the rows read after the upgrade have the new column.
     let twice = objects(&directory(&echo)).into_iter().filter(|row| row.contains_key("twice")).collect::<Vec<_>>();
     assert_eq!(twice.len(), fed - rows_before, "EDGEFLOW_SEED={seed}");
     assert!(twice.iter().all(|row| row["twice"].as_i64() == row["amount"].as_i64().map(|amount| amount * 2)));
-    // The operator that was added has counted from then on.
+    // The new operator has counted only the rows read after the upgrade.
     let mut last: BTreeMap<String, i64> = BTreeMap::new();
     for change in objects(&directory(&counts)).iter().filter(|change| change["op"] != "-U") {
         let n = change["data"]["n"].as_i64().expect("a count");
@@ -153,7 +153,7 @@ fn savepoint_outlives_its_job_and_starts_it_again() {
     following.feed(4);
     let cluster = &following.cluster;
     let savepoint = cluster.stop_with_savepoint(&following.id);
-    // It is whole by itself: nothing of the job's own checkpoints is needed.
+    // The savepoint is self-contained: it needs none of the job's checkpoint files.
     std::fs::remove_dir_all(cluster.job_files(&following.id)).expect("the job has ended");
     following.outputs.next_generation();
     following.id = cluster.submit("again", &following.job.sql(), &["-p", "1", "--from-savepoint", &savepoint]);

@@ -1,5 +1,5 @@
 //! Files as sources and sinks: CSV, compressed files, globs and directories, metadata and computed columns, and large
-//! files that several subtasks read in parts.
+//! files that several subtasks read in splits.
 
 use ef_tests::Run;
 use ef_tests::rows::{Row, assert_same, directory, ndjson};
@@ -58,13 +58,13 @@ fn parse_csv(text: &str) -> Vec<Vec<Option<String>>> {
     rows
 }
 
-/// Texts that CSV has trouble with.
+/// Returns a random string that is hard to represent in CSV, or NULL.
 fn awkward(rng: &mut SmallRng) -> Option<String> {
     const PIECES: [&str; 12] = ["", "a", "\"", "\"\"", ",", "\n", "\r\n", " ", "#", "NULL", "ä€", "'"];
     (!rng.random_bool(0.15)).then(|| (0..rng.random_range(0..4)).map(|_| PIECES[rng.random_range(0..12)]).collect())
 }
 
-/// The files of a sink that are for others to read.
+/// The published part files of a sink.
 fn parts(folder: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).expect("written").map(|entry| entry.expect("readable").path());
     let hidden = |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with('.'));
@@ -142,11 +142,11 @@ fn gzip_zstd_globs_and_directories_are_read_whole() {
     let data = work.path().join("data");
     let part = |n: usize| id_lines(n * 1000..(n + 1) * 1000);
     write(&data.join("a.ndjson"), part(0).as_bytes());
-    // Two members, as `cat a.gz b.gz` makes them; and a last line without an end.
+    // Two gzip members, as `cat a.gz b.gz` produces; the last line has no newline.
     write(&data.join("b.ndjson.gz"), &[gzip(part(1).as_bytes()), gzip(part(2).trim_end().as_bytes())].concat());
     let frames = [part(3), part(4)].map(|text| zstd::encode_all(text.as_bytes(), 1).expect("memory"));
     write(&data.join("below/c.ndjson.zst"), &frames.concat());
-    // No files of the table: hidden, being written, empty.
+    // The source must ignore hidden, in-progress and empty files.
     write(&data.join(".hidden.ndjson"), b"not JSON");
     write(&data.join("_temporary/d.ndjson"), b"not JSON");
     write(&data.join("empty.ndjson"), b"");
@@ -205,7 +205,7 @@ fn compressed_sinks_write_what_their_standard_tools_read() {
 fn a_large_file_gives_the_same_rows_to_any_number_of_subtasks() {
     let seed = seed();
     let mut rng = SmallRng::seed_from_u64(seed);
-    // Lines of very different lengths, a few longer than a split and than a read.
+    // Lines of very different lengths; a few are longer than a split and than the read buffer.
     let lengths: Vec<usize> = (0..60_000)
         .map(|i| if i % 9000 == 17 { rng.random_range(10_000..400_000) } else { rng.random_range(0..60) })
         .collect();
@@ -245,7 +245,7 @@ fn a_large_file_gives_the_same_rows_to_any_number_of_subtasks() {
 }
 
 #[test]
-fn metadata_and_computed_columns_say_where_a_row_comes_from() {
+fn metadata_and_computed_columns_show_row_origin() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let files = [("data/a.ndjson", 3), ("data/below/b.ndjson", 5)];
     for (path, rows) in files {

@@ -1,5 +1,5 @@
-//! One SQL text over a cloud and its sites gives what one process gives over all the data, whatever is killed or cut off. A site
-//! without the cloud goes on, and what is decided in the cloud meanwhile reaches it later.
+//! One SQL job over a cloud and its sites produces the same result as one process over all the data, despite kills and
+//! link cuts. A site keeps running without the cloud, and later receives the decisions that the cloud made meanwhile.
 
 use ef_tests::Run;
 use ef_tests::events::{BASE_MS, timestamp};
@@ -23,12 +23,12 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 #[test]
-fn one_text_over_three_sites_gives_what_one_process_gives_whatever_is_killed_or_cut() {
+fn three_sites_match_one_process_despite_kills_and_link_cuts() {
     let seed = seed();
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut fleet = Fleet::start(seed, &["plant-a/line-1", "plant-a/line-2", "plant-b"]);
     let job = submit(&mut fleet, &totals(FOLLOW));
-    // The cloud, a site, or a site's link.
+    // Each fault hits the cloud, a site, or a site's link.
     let mut faults: Vec<(&str, usize)> =
         (0..3).flat_map(|site| [("site", site), ("link", site), ("cloud", 0)]).collect();
     faults.shuffle(&mut rng);
@@ -60,7 +60,7 @@ fn one_text_over_three_sites_gives_what_one_process_gives_whatever_is_killed_or_
     assert_same(&what, &sorted(&above.join("sums")), &sorted(&one.path().join("sums")));
 }
 
-/// Windows that share slices, and every function whose partial results can be merged.
+/// SQL with windows that share slices, and every aggregate function whose partial results can be merged.
 fn merged(options: &str) -> String {
     let insert = |table: &str, window: &str| {
         format!(
@@ -81,7 +81,7 @@ fn merged(options: &str) -> String {
 }
 
 #[test]
-fn partial_results_of_sites_that_are_killed_make_the_windows_of_one_process() {
+fn partial_aggregates_of_killed_sites_match_one_process() {
     let seed = seed();
     let mut fleet = Fleet::start(seed, &["plant-a", "plant-b"]);
     let job = submit(&mut fleet, &merged(FOLLOW));
@@ -104,7 +104,7 @@ fn partial_results_of_sites_that_are_killed_make_the_windows_of_one_process() {
 }
 
 #[test]
-fn a_site_without_its_cloud_goes_on_also_after_a_restart_and_alerts_once() {
+fn site_runs_and_restarts_without_cloud_and_alerts_once() {
     let seed = seed();
     let mut fleet = Fleet::start(seed, &["plant-a/line-1"]);
     let job = submit(&mut fleet, &alerts(FOLLOW));
@@ -112,7 +112,7 @@ fn a_site_without_its_cloud_goes_on_also_after_a_restart_and_alerts_once() {
     let alerts_seen = || directory(&local).lines().count();
 
     fleet.sites[0].link.cut();
-    // Behind the process that uses it.
+    // Holds the other file system while the site's process uses it.
     let mut mount = None;
     for restart in 0..=5 {
         if restart == 5 {
@@ -139,7 +139,7 @@ fn a_site_without_its_cloud_goes_on_also_after_a_restart_and_alerts_once() {
     fleet.collect(one.path());
     Run::sql(one.path(), &alerts("")).done().success();
     assert_same("above", &sorted(&above), &sorted(&one.path().join("kept")));
-    // The site's input goes on, and its last windows are open.
+    // The site's input is unbounded, so its last windows are still open.
     let end = timestamp(BASE_MS + 1000 * i64::from(fleet.sites[0].feeder.partitions() - 7));
     let closed = |path: &Path| -> Vec<String> {
         let is_closed =
@@ -152,7 +152,7 @@ fn a_site_without_its_cloud_goes_on_also_after_a_restart_and_alerts_once() {
     drop((fleet, mount));
 }
 
-/// A machine that starts again may mount its disk anew: the same files on another file system.
+/// Moves the same files to another file system, as when a machine remounts its disk after a reboot.
 fn mount_elsewhere(data: &Path) -> TempDir {
     let mount = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a temporary directory");
     let copied = Command::new("cp").arg("-a").arg(data).arg(mount.path()).status().expect("cp is there");
@@ -163,7 +163,7 @@ fn mount_elsewhere(data: &Path) -> TempDir {
 }
 
 #[test]
-fn sites_that_come_later_or_were_away_run_what_the_cloud_wants_now() {
+fn new_and_reconnected_sites_converge_to_desired_state() {
     let seed = seed();
     let mut fleet = Fleet::start(seed, &["plant-a"]);
     let version = |columns: &str, also: &str| {
@@ -229,7 +229,7 @@ fn sites_that_come_later_or_were_away_run_what_the_cloud_wants_now() {
 }
 
 #[test]
-fn windows_come_without_a_site_that_is_away_for_too_long_and_its_rows_are_late() {
+fn windows_close_without_long_offline_site_and_its_rows_are_late() {
     let seed = seed();
     let what = format!("EDGEFLOW_SEED={seed}");
     let mut fleet = Fleet::start(seed, &["plant-a", "plant-b", "plant-c"]);
@@ -238,7 +238,7 @@ fn windows_come_without_a_site_that_is_away_for_too_long_and_its_rows_are_late()
     let job =
         submit(&mut fleet, &(totals(&format!("{FOLLOW} 'offline.max-hold' = '5 s', 'late.table' = 'late',")) + late));
     fleet.sites[0].link.cut();
-    // Event time of the other two comes to 8 s, and that of this one waits at its place.
+    // Event time of the other two sites advances to 8 s, while that of the offline site does not advance.
     fleet.feed(10);
     assert!(wait::until(PATIENCE, || has_closed(&fleet, 4000)), "{what}: windows wait for a site that is away");
     let event = "site `plant-a`, away since";
@@ -257,14 +257,14 @@ fn windows_come_without_a_site_that_is_away_for_too_long_and_its_rows_are_late()
     };
     let all = || counted(&fleet.cloud.ctl.json(&["describe", "job", &job])["operators"]);
     assert!(wait::until(PATIENCE, || all() >= rows.len() as u64), "{what}: {} of {} are counted", all(), rows.len());
-    // It has caught up, and counts again.
+    // The site has caught up, and holds back the watermark again.
     fleet.feed(10);
     assert!(wait::until(PATIENCE, || has_closed(&fleet, 14_000)), "{what}: event time does not go on");
     assert_eq!(told(&fleet), 1, "{what}: once for each time it is away");
 }
 
 #[test]
-fn windows_go_on_without_a_deleted_site_also_after_a_restart_and_it_may_come_back() {
+fn windows_close_without_deleted_site_across_restart_and_it_can_rejoin() {
     let seed = seed();
     let what = format!("EDGEFLOW_SEED={seed}");
     let mut fleet = Fleet::start(seed, &["plant-a", "plant-b"]);
@@ -286,23 +286,23 @@ fn windows_go_on_without_a_deleted_site_also_after_a_restart_and_it_may_come_bac
     fleet.feed(6);
     assert!(wait::until(PATIENCE, || has_closed(&fleet, 10_000)), "{what}: a deleted site is back after a restart");
 
-    // Its disk was not lost.
+    // The deleted site still has its disk, and reconnects.
     fleet.sites[0].link.heal();
     await_site(&fleet.cloud, "plant-a", "CONNECTED", |site| site["state"] == "CONNECTED");
     await_kept(&what, &fleet);
 }
 
 #[test]
-fn sites_are_listed_with_what_waits_there() {
+fn sites_are_listed_with_their_backlog() {
     let mut fleet = Fleet::start(seed(), &["plant-a"]);
-    // Rows wait for two checkpoints above, long enough to be seen.
+    // Rows stay in the backlog for two checkpoints of the cloud, long enough to be observed.
     let job = submit(&mut fleet, &totals(FOLLOW).replace("'200 ms'", "'3 s'"));
     let rows = |site: &Value| site["jobs"][0]["backlog"]["rows"].as_u64().unwrap_or(0);
     let is = |state: &'static str| move |site: &Value| site["state"] == state;
     fleet.sites[0].link.cut();
     await_site(&fleet.cloud, "plant-a", "AWAY", is("AWAY"));
     fleet.feed(4);
-    // The site knows it before the cloud does.
+    // The site knows its backlog before the cloud does.
     let waits_there = || {
         let here = fleet.sites[0].place.ctl.jobs().and_then(|jobs| jobs.first()?["id"].as_str().map(String::from));
         let description = here.and_then(|job| fleet.sites[0].place.ctl.try_json(&["describe", "job", &job]));
@@ -310,7 +310,7 @@ fn sites_are_listed_with_what_waits_there() {
     };
     assert!(wait::until(PATIENCE, waits_there), "no row waits at the site");
     fleet.sites[0].link.heal();
-    // A site reports as soon as it is back, and then every ten seconds.
+    // A site reports as soon as it reconnects, and then every ten seconds.
     await_site(&fleet.cloud, "plant-a", "a backlog", |site| is("CONNECTED")(site) && rows(site) > 0);
     await_site(&fleet.cloud, "plant-a", "no backlog", |site| is("CONNECTED")(site) && rows(site) == 0);
     let table = fleet.cloud.ctl.efctl(&["get", "sites"]).success().stdout;
@@ -319,7 +319,7 @@ fn sites_are_listed_with_what_waits_there() {
     assert!(description.contains(&job), "{description}");
 }
 
-/// Gives a site rows with these numbers, each of about 2 KiB on the link.
+/// Feeds a site rows with these sequence numbers, each about 2 KiB on the link.
 fn feed_padded(site: &Place, rng: &mut SmallRng, numbers: std::ops::Range<u32>) {
     let mut lines = String::new();
     for n in numbers.clone() {
@@ -332,7 +332,7 @@ fn feed_padded(site: &Place, rng: &mut SmallRng, numbers: std::ops::Range<u32>) 
 }
 
 #[test]
-fn alarms_pass_a_backlog_and_a_full_log_loses_its_oldest_rows_which_the_cloud_counts() {
+fn alarms_overtake_backlog_and_full_log_drops_and_counts_oldest_rows() {
     let seed = seed();
     let mut rng = SmallRng::seed_from_u64(seed);
     let fleet = Fleet::start(seed, &["plant-a"]);
@@ -470,7 +470,7 @@ fn one_command_joins_a_site_over_a_network() {
     let kept = homes[0].path().join("kept");
     feed("first");
     await_rows("over TLS", &kept, 1);
-    // Without its token, as after a reboot.
+    // Restart the site without its join token, as after a reboot.
     drop(site);
     site = serve(1, "data", &["--parent", &coordinator, "--site", "plant-a/line-1"]);
     feed("second");

@@ -1,4 +1,4 @@
-//! A site on a small disk: what waits for the cloud gives way first, and all recovers by itself.
+//! A site with a small disk: the backlog for the cloud is the first to be limited, and everything recovers automatically.
 
 use crate::mqtt::{start_broker, subscribed, url};
 use ef_tests::disk::Disk;
@@ -17,12 +17,12 @@ use std::ops::Range;
 use std::time::Duration;
 
 const MEGABYTES: u32 = 32;
-/// Rows of 1 kB: about twice what the disk holds.
+/// Number of 1 kB rows: about twice the disk's capacity.
 const ROWS: u64 = 60_000;
-/// Each row with a number that this divides is an alarm.
+/// Each row whose id is a multiple of this number is an alarm.
 const ALARM: u64 = 100;
 
-/// All rows go up, alarms stay at the site.
+/// SQL that sends all rows to the cloud and writes alarms at the site.
 fn job(broker: &Mosquitto, on_full: &str) -> String {
     format!(
         "SET 'execution.checkpointing.interval' = '1 s';
@@ -39,7 +39,7 @@ fn job(broker: &Mosquitto, on_full: &str) -> String {
     )
 }
 
-/// At QoS 1; no two rows have the same text, so that it takes its room on the disk.
+/// Publishes rows at QoS 1. Each payload is different, so that compression cannot save its disk space.
 fn publish(broker: &Mosquitto, ids: Range<u64>) {
     let mut random = SmallRng::seed_from_u64(ids.start);
     let mut session = broker.session(&Login::new("publisher")).expect("it connects");
@@ -55,7 +55,7 @@ fn rows(place: &Place, table: &str) -> u64 {
     directory(&place.ctl.directory().join(table)).lines().count() as u64
 }
 
-/// How often each id is in a table's files.
+/// Counts how often each id occurs in a table's files.
 fn ids(place: &Place, table: &str) -> BTreeMap<u64, usize> {
     let mut ids = BTreeMap::new();
     for row in objects(&directory(&place.ctl.directory().join(table))) {
@@ -64,7 +64,7 @@ fn ids(place: &Place, table: &str) -> BTreeMap<u64, usize> {
     ids
 }
 
-/// Each once, or says which are not.
+/// Waits until each expected id is in the table exactly once, or panics with the ids that are not.
 #[track_caller]
 fn await_once(what: &str, fleet: &Fleet, place: &Place, table: &str, expected: impl Iterator<Item = u64> + Clone) {
     let count = expected.clone().count();
@@ -75,7 +75,7 @@ fn await_once(what: &str, fleet: &Fleet, place: &Place, table: &str, expected: i
     assert!(wrong.is_empty() && found.len() == count, "{what}: not once in `{table}`: {wrong:?}");
 }
 
-/// The site has started on its disk, and rows reach the cloud.
+/// Starts the site on its small disk, and waits until rows reach the cloud.
 fn start(on_full: &str) -> Option<(Fleet, Mosquitto)> {
     let broker = start_broker(Options::default())?;
     let mut fleet = Fleet::start(seed(), &[]);
@@ -90,7 +90,7 @@ fn start(on_full: &str) -> Option<(Fleet, Mosquitto)> {
     assert!(subscribed(&broker, 1), "{}", fleet.tails());
     publish(&broker, 0..ROWS / 20);
     await_once("before the cut", &fleet, &fleet.cloud, "kept", 0..ROWS / 20);
-    // Until the site knows that the cloud has them, they would count as dropped.
+    // Wait for the cloud's acknowledgement: until then these rows would count as dropped.
     let ctl = &fleet.sites[0].place.ctl;
     let part = ctl.jobs().and_then(|jobs| jobs.first()?["id"].as_str().map(String::from)).expect("it runs there");
     let waits = || ctl.try_json(&["describe", "job", &part]).is_none_or(|job| job["backlog"]["rows"] != 0);
@@ -103,11 +103,11 @@ fn alarms() -> impl Iterator<Item = u64> + Clone {
 }
 
 #[test]
-fn alarms_go_on_for_ever_where_the_oldest_rows_are_dropped() {
+fn alarms_continue_while_oldest_rows_are_dropped() {
     let Some((mut fleet, broker)) = start("drop-oldest") else { return };
     fleet.sites[0].link.cut();
     publish(&broker, ROWS / 20..ROWS / 2);
-    // At QoS 1 the broker repeats what it has no answer for when the site is killed.
+    // At QoS 1 the broker redelivers the messages that are unacknowledged when the site is killed.
     let half = (0..ROWS / 2).step_by(ALARM as usize);
     await_once("before the restart", &fleet, &fleet.sites[0].place, "alarms", half);
     fleet.sites[0].place.restart();
@@ -122,7 +122,7 @@ fn alarms_go_on_for_ever_where_the_oldest_rows_are_dropped() {
 }
 
 #[test]
-fn full_disk_of_a_job_that_waits_recovers_by_itself() {
+fn blocked_job_recovers_from_full_disk() {
     let Some((mut fleet, broker)) = start("wait") else { return };
     fleet.sites[0].link.cut();
     publish(&broker, ROWS / 20..ROWS);
@@ -130,7 +130,7 @@ fn full_disk_of_a_job_that_waits_recovers_by_itself() {
     assert!(wait::until(PATIENCE, || waits(&fleet)), "{}", fleet.tails());
     let seen = ids(&fleet.sites[0].place, "alarms").len() as u64;
     assert!(seen * ALARM > ROWS / 5, "{seen} alarms came before the job waited");
-    // It starts on the full disk, also when others have taken the rest of it.
+    // The site starts on the full disk, even when other processes have used up the remaining space.
     fleet.sites[0].place.restart();
     fleet.sites[0].disk.as_ref().expect("it has one").fill();
     wait::lasting(Duration::from_secs(3));

@@ -1,4 +1,4 @@
-//! Sites that join a job that runs, and jobs whose inputs at sites end.
+//! Sites that join a running job, and jobs with bounded inputs at sites.
 
 use ef_tests::Run;
 use ef_tests::fleet::jobs::{FOLLOW, assert_same, await_sites, has_closed, sorted, submit, totals};
@@ -9,11 +9,11 @@ use ef_tests::seed::seed;
 use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
 
-/// For its first minute a job waits for sites that are being started with it. Whoever comes later joins a running job.
+/// Seconds after which a site joins a running job. During its first minute a job waits for sites that start together with it.
 const FIRST_S: u64 = 62;
 
 #[test]
-fn site_that_joins_with_old_rows_stops_no_window_and_its_late_rows_are_told() {
+fn site_joining_with_old_rows_blocks_no_window_and_late_rows_are_reported() {
     let seed = seed();
     let what = format!("EDGEFLOW_SEED={seed}");
     let work = tempfile::tempdir().expect("a temporary directory");
@@ -29,7 +29,7 @@ fn site_that_joins_with_old_rows_stops_no_window_and_its_late_rows_are_told() {
     let job = submit(&mut fleet, &(totals(&format!("{FOLLOW} 'late.table' = 'late',")) + late));
     fleet.feed(100);
     assert!(wait::until(PATIENCE, || has_closed(&fleet, 90_000)), "{what}: event time does not go on");
-    // With the machine's own clock the first minute has passed between two starts of the cloud.
+    // Restart the cloud with the real clock, so that the job's first minute appears to have passed.
     fleet.cloud.environment.clear();
     fleet.cloud.restart();
     fleet.add("plant-b");
@@ -55,7 +55,7 @@ fn site_that_joins_with_old_rows_stops_no_window_and_its_late_rows_are_told() {
 }
 
 #[test]
-fn windows_do_not_wait_for_a_site_that_a_new_text_leaves_out() {
+fn windows_do_not_wait_for_site_that_new_revision_excludes() {
     let seed = seed();
     let what = format!("EDGEFLOW_SEED={seed}");
     let mut fleet = Fleet::start(seed, &["plant-a", "plant-b"]);

@@ -1,4 +1,4 @@
-//! Whatever fails in a fleet, the cloud has what its sites have committed, and each alert at a site comes once.
+//! Despite any fault in a fleet, the cloud has all rows that its sites have committed, and each alert at a site is emitted once.
 
 use ef_tests::events::timestamp;
 use ef_tests::fleet::faults::{self, Report};
@@ -15,11 +15,11 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// In CI, and whenever EDGEFLOW_CHAOS_FAULTS says nothing else.
+/// Number of faults unless EDGEFLOW_CHAOS_FAULTS is set; also used in CI.
 const FAULTS: usize = 20;
 
-/// Rows go up as they are, and are counted above; alerts stay. The text differs from the one before in how often it takes
-/// checkpoints.
+/// SQL of revision `number`: rows are sent to the cloud unchanged and counted there; alerts stay at the site.
+/// Successive revisions differ in their checkpoint interval.
 fn text(number: u32) -> String {
     let interval = format!("'{} ms'", 200 + 10 * (number % 10));
     alerts(FOLLOW).replace("'200 ms'", &interval)
@@ -29,14 +29,14 @@ fn text(number: u32) -> String {
              FROM TABLE(TUMBLE(TABLE input, DESCRIPTOR(ts), INTERVAL '2' SECOND)) GROUP BY k, window_start, window_end;"
 }
 
-/// Where a row stands.
+/// Identifies a row by source, partition and sequence number.
 type Place = (String, u32, u32);
 
 fn place(row: &Row) -> Place {
     (row.source.clone(), row.partition, row.seq)
 }
 
-/// How often each row was kept.
+/// Counts how often each row was stored.
 fn kept(path: &Path) -> BTreeMap<Place, usize> {
     let mut times = BTreeMap::new();
     for row in objects(&directory(path)) {
@@ -47,7 +47,7 @@ fn kept(path: &Path) -> BTreeMap<Place, usize> {
     times
 }
 
-/// Rows and their sum by window and key.
+/// Row count and sum by window and key.
 type Sums = BTreeMap<(String, String), (u64, i64)>;
 
 fn sums<'a>(rows: impl IntoIterator<Item = &'a Row>) -> Sums {
@@ -71,7 +71,7 @@ fn whatever_fails_every_row_counts_once_also_over_a_fleet() {
         number.set(number.get() + 1);
         let file = fleet.cloud.ctl.write_sql(&format!("text-{}", number.get()), &text(number.get()));
         let mut said = String::new();
-        // The last one may not have completed a checkpoint yet.
+        // Retry: the previous revision may not have completed a checkpoint yet.
         let taken = wait::until(PATIENCE, || {
             let done = fleet.cloud.ctl.efctl(&["submit", &file, "--replace", &job]);
             said = done.stderr;
@@ -85,7 +85,7 @@ fn whatever_fails_every_row_counts_once_also_over_a_fleet() {
         site.feeder.fed.iter().all(|row| kept.contains_key(&place(row)))
     };
     let report = faults::run(&mut fleet, seed, count, &replace, &has_all);
-    // A window that was due when its job started again waits for the next rows.
+    // A window that was due when its job restarted fires only when more rows arrive.
     let runs = |site: &Value| {
         site["jobs"][0]["revision"] == site["jobs"][0]["wanted"] && site["jobs"][0]["state"] == "RUNNING"
     };
@@ -127,7 +127,7 @@ fn check(fleet: &Fleet, job: &str, seed: u64, report: &Report) {
     assert!(odd.is_empty(), "{what}rows that were not there once: {odd:?}");
 
     // A window may count any of the rows that were lost with a disk. It also counts the slices that a site sends again from
-    // an old image, if another site has kept the window open.
+    // an old image, if another site has held the window open.
     let (least, lost) = (sums(fed.iter().copied()), sums(report.lost.iter().chain(&report.repeated)));
     let mut found = Sums::new();
     for row in objects(&directory(&above.join("sums"))) {
@@ -146,7 +146,7 @@ fn check(fleet: &Fleet, job: &str, seed: u64, report: &Report) {
     assert!(found.keys().all(|window| lost.contains_key(window)), "{what}windows without rows: {found:?}");
 }
 
-/// Waits until the alerts of all windows that are closed by now are there; no other is, and none twice.
+/// Waits until the alerts of all closed windows have been emitted, and checks that there are no others and no duplicates.
 fn alerts_are_exact(site: &Site) -> bool {
     let mut highest: BTreeMap<(String, String), (i64, i64)> = BTreeMap::new();
     for row in &site.feeder.fed {

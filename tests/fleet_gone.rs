@@ -1,5 +1,5 @@
-//! Tables with a site each, as factories have that build their own: event time goes on without a table whose sites are gone, or
-//! that has none yet, and no row of the others is lost.
+//! One table per site, as when factories are set up independently: event time advances without a table whose sites are
+//! gone or do not exist yet, and no row of the other tables is lost.
 
 use ef_tests::events::{BASE_MS, timestamp};
 use ef_tests::fleet::Fleet;
@@ -9,7 +9,7 @@ use ef_tests::seed::seed;
 use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
 
-/// `sites`: one table for each. The first two are joined, too.
+/// SQL with one table for each of `sites`. The first two tables are also joined.
 fn tables(sites: &[&str], options: &str) -> String {
     let mut sql = format!(
         "SET 'execution.checkpointing.interval' = '200 ms';
@@ -44,7 +44,7 @@ fn tables(sites: &[&str], options: &str) -> String {
              FROM t0 LEFT JOIN t1 ON t0.k = t1.k AND t1.ts BETWEEN t0.ts - INTERVAL '1' SECOND AND t0.ts;"
 }
 
-/// Whether the windows over all tables and both joins have results of this time after the first rows.
+/// Whether the windows over all tables and both joins have emitted results for `from_ms` after the first rows.
 fn have_come(fleet: &Fleet, from_ms: i64) -> bool {
     let from = timestamp(BASE_MS + from_ms);
     let has = |table: &str| {
@@ -55,11 +55,11 @@ fn have_come(fleet: &Fleet, from_ms: i64) -> bool {
 }
 
 #[test]
-fn event_time_goes_on_without_a_table_whose_site_is_deleted_or_not_there_yet() {
+fn event_time_advances_without_table_whose_site_is_deleted_or_missing() {
     let seed = seed();
     let what = format!("EDGEFLOW_SEED={seed}");
     let mut fleet = Fleet::start(seed, &["plant-a", "plant-b"]);
-    // Nobody has built the third factory.
+    // The site of the third table does not exist.
     submit(&mut fleet, &tables(&["plant-a", "plant-b", "plant-c"], ""));
     fleet.feed(10);
     assert!(wait::until(PATIENCE, || have_come(&fleet, 4000)), "{what}: windows wait for a site that is not there yet");
@@ -77,13 +77,13 @@ fn event_time_goes_on_without_a_table_whose_site_is_deleted_or_not_there_yet() {
     fleet.feed(6);
     assert!(wait::until(PATIENCE, || have_come(&fleet, 20_000)), "{what}: a deleted site is back after a restart");
 
-    // Its disk was not lost.
+    // The deleted site still has its disk, and reconnects.
     fleet.sites[1].link.heal();
     await_kept(&what, &fleet);
 }
 
 #[test]
-fn event_time_goes_on_without_the_only_site_of_a_table_that_is_away_for_too_long() {
+fn event_time_advances_without_table_whose_only_site_is_long_offline() {
     let seed = seed();
     let what = format!("EDGEFLOW_SEED={seed}");
     let mut fleet = Fleet::start(seed, &["plant-a", "plant-b"]);

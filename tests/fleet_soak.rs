@@ -1,5 +1,5 @@
-//! Factories that work for as long as EDGEFLOW_SOAK says, in seconds, with a fault every minute: totals and alarms stay right,
-//! and no process needs more memory, open files or disk as time goes on. `make soak` takes an hour.
+//! Soak test: factories run for EDGEFLOW_SOAK seconds with a fault every minute. Totals and alarms must stay correct,
+//! and no process may use more memory, open files or disk over time. `make soak` takes an hour.
 
 use ef_tests::disk::Disk;
 use ef_tests::fleet::Place;
@@ -16,12 +16,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 const DISK_MEGABYTES: u32 = 64;
-/// Between two faults, unless the run is so short that it would have less than twelve.
+/// Seconds between two faults, unless the run is so short that it would have fewer than twelve.
 const FAULT_EVERY_S: u64 = 60;
 const SAMPLE_EVERY: Duration = Duration::from_secs(5);
 
-/// The number is the factory's. The first one and, after a third of the time, the cloud are never killed: a process that is new
-/// now and then hides what it does not give back.
+/// A fault of the soak test, with the index of the factory. The first factory is never killed, nor is the cloud after a
+/// third of the run: restarts would hide leaks.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     KillSite(usize),
@@ -58,7 +58,7 @@ impl Soak {
         say(&format!("soak {:5} s: {what}", self.began.elapsed().as_secs()));
     }
 
-    /// A second of real time is one of event time.
+    /// Runs the factories for `seconds`; event time advances at the speed of real time.
     fn work(&mut self, seconds: u64) {
         for _ in 0..seconds {
             let next = Instant::now() + Duration::from_secs(1);
@@ -74,7 +74,7 @@ impl Soak {
         }
     }
 
-    /// Brings the fault about for so many seconds, and ends it.
+    /// Injects the fault for `seconds`, then heals it.
     fn suffer(&mut self, fault: Fault, seconds: u64) {
         match fault {
             Fault::KillSite(factory) => self.fleet.all[factory].site.restart(),
@@ -111,7 +111,7 @@ impl Soak {
         }
     }
 
-    /// A site may end on a full disk; a service manager starts it again.
+    /// Restarts a site that has exited on a full disk, as a service manager would.
     fn revive(&mut self, factory: usize) {
         let site = &mut self.fleet.all[factory].site;
         let is_up = wait::until(PATIENCE, || {

@@ -1,5 +1,6 @@
-//! The end of a job that is divided among a cloud and its sites loses no row silently: with a savepoint sites keep theirs for the
-//! next job, without one they send what they have read, and what a cancelled job loses is counted.
+//! Ending a job that spans a cloud and its sites loses no row silently: with a savepoint, sites retain their rows for
+//! the next job; without one they send the rows that they have read; and the rows that a cancelled job loses are
+//! counted.
 
 use ef_tests::Run;
 use ef_tests::fleet::jobs::{FOLLOW, assert_same, await_kept, await_rows, await_site, input, sorted, submit, totals};
@@ -23,7 +24,7 @@ fn await_part(site: &Place, state: &str) {
 }
 
 #[test]
-fn job_that_starts_from_a_savepoint_has_each_row_once_also_of_a_site_that_was_away() {
+fn job_from_savepoint_has_each_row_once_including_offline_site() {
     let seed = seed();
     let what = format!("EDGEFLOW_SEED={seed}");
     let mut fleet = Fleet::start(seed, &["plant-a", "plant-b", "plant-c"]);
@@ -36,7 +37,7 @@ fn job_that_starts_from_a_savepoint_has_each_row_once_also_of_a_site_that_was_aw
     for site in [1, 2] {
         await_part(&fleet.sites[site].place, "STOPPED");
     }
-    // What comes now is read by the next job.
+    // Rows fed from now on are read by the next job.
     fleet.feed(2);
     fleet.sites[1].place.restart();
     fleet.cloud.restart();
@@ -78,7 +79,7 @@ fn job_that_is_stopped_has_all_that_its_sites_have_read() {
         )
     };
     let job = submit(&mut fleet, &(input(FOLLOW) + &table("kept", "") + &table("read", ", 'tier' = 'gateway'")));
-    // Rows wait at one of them.
+    // Build up a backlog at one site.
     fleet.sites[0].link.cut();
     fleet.feed(20);
     let read = fleet.sites[0].place.ctl.directory().join("read");
@@ -89,7 +90,7 @@ fn job_that_is_stopped_has_all_that_its_sites_have_read() {
     await_site(&fleet.cloud, "plant-a", "CONNECTED", |site| site["state"] == "CONNECTED");
     fleet.feed(3);
     fleet.cloud.ctl.efctl(&["stop", &job]).success();
-    // Nothing is forgotten that has not ended.
+    // The unfinished stop must survive restarts.
     fleet.sites[1].place.kill();
     fleet.cloud.restart();
     fleet.sites[1].place.restart();
@@ -104,9 +105,9 @@ fn job_that_is_stopped_has_all_that_its_sites_have_read() {
 }
 
 #[test]
-fn cancelled_job_tells_which_rows_are_lost() {
+fn cancelled_job_reports_lost_rows() {
     let mut fleet = Fleet::start(seed(), &["plant-a"]);
-    // Rows wait for two checkpoints above.
+    // Rows stay in the backlog for two checkpoints of the cloud.
     let job = submit(&mut fleet, &totals(FOLLOW).replace("'200 ms'", "'3 s'"));
     let rows = |site: &Value| site["jobs"][0]["backlog"]["rows"].as_u64().unwrap_or(0);
     let state = |fleet: &Fleet, state: &str| {
@@ -118,7 +119,7 @@ fn cancelled_job_tells_which_rows_are_lost() {
         fleet.feed(2);
         fleet.sites[0].link.heal();
         let site = || fleet.cloud.ctl.json(&["get", "sites", "plant-a"]);
-        // The site may dial before its leader knows of the rows.
+        // The site may connect before its leader knows about the backlog.
         wait::until(Duration::from_secs(5), || rows(&site()) > 0);
         fleet.sites[0].link.cut();
         state(&fleet, "AWAY");

@@ -1,5 +1,5 @@
-//! The text of a job is replaced while sites hold rows and windows: rows that wait arrive as the old text has made them, and what
-//! a text has no place for is counted and named.
+//! Replaces a job's SQL while sites have a backlog and open windows: rows in the backlog arrive as the old revision
+//! computed them, and state that the new revision cannot use is counted and reported.
 
 use ef_tests::fleet::Fleet;
 use ef_tests::fleet::jobs::{FOLLOW, assert_same, await_rows, await_site, input, submit};
@@ -9,7 +9,8 @@ use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
 use std::collections::BTreeSet;
 
-/// All rows, with a column that is computed at the site and must not be NULL. `seen` stays there and tells what has been read.
+/// SQL that sends all rows with a NOT NULL column that is computed at the site. The local table `seen` shows which rows
+/// were read.
 fn text(value: &str, column: &str, also: &str) -> String {
     input(FOLLOW)
         + &format!(
@@ -21,7 +22,7 @@ fn text(value: &str, column: &str, also: &str) -> String {
         )
 }
 
-/// Gives each site rows, and waits until its job has taken them in. Returns the partitions that there are now.
+/// Feeds rows to each site and waits until its job has read them. Returns each site's current number of partitions.
 #[track_caller]
 fn feed(fleet: &mut Fleet) -> Vec<u32> {
     fleet.feed(2);
@@ -33,7 +34,7 @@ fn feed(fleet: &mut Fleet) -> Vec<u32> {
 }
 
 #[test]
-fn computed_columns_of_rows_that_wait_are_those_of_the_text_that_has_read_them() {
+fn backlog_rows_keep_computed_columns_of_their_revision() {
     let seed = seed();
     let mut fleet = Fleet::start(seed, &["plant-a", "plant-b", "plant-c"]);
     let job = submit(&mut fleet, &text("amount * 2", "", ""));
@@ -47,7 +48,7 @@ fn computed_columns_of_rows_that_wait_are_those_of_the_text_that_has_read_them()
     };
     let refused = replace(&fleet, &text("amount * 3", ", extra BIGINT NOT NULL", ", amount * 5"));
     assert!(refused.code != Some(0) && refused.stderr.contains("`kept.extra` is NOT NULL"), "{}", refused.stderr);
-    // One more table gets the same rows, also those that wait.
+    // Add a table that receives the same rows, including the backlog.
     let copies = "CREATE TABLE copies (source STRING, `partition` INT, seq INT, `value` BIGINT NOT NULL, extra BIGINT)
                     WITH ('connector' = 'filesystem', 'path' = 'copies', 'format' = 'json');
                   INSERT INTO copies SELECT source, `partition`, seq, amount * 3, amount * 5 FROM input;";
@@ -58,7 +59,7 @@ fn computed_columns_of_rows_that_wait_are_those_of_the_text_that_has_read_them()
         });
     };
     ["plant-b", "plant-c"].iter().for_each(|site| runs_new(&fleet, site));
-    // The cloud reads the rows of the site that is away by the new text alone.
+    // After a restart the cloud has only the new revision to read the offline site's rows with.
     fleet.cloud.restart();
     by_old[0] = feed(&mut fleet)[0];
     fleet.sites[0].place.restart();
@@ -102,7 +103,7 @@ fn computed_columns_of_rows_that_wait_are_those_of_the_text_that_has_read_them()
     assert_same("one more table", &copied(), &expected);
 }
 
-/// Windows that stay open: of each key in the cloud, and of each source at its site.
+/// SQL with windows that stay open: per key in the cloud, and per source at its site.
 fn days(number: u32) -> String {
     let windows = format!("FROM TABLE(TUMBLE(TABLE input, DESCRIPTOR(ts), INTERVAL '{number}' DAY))");
     input(&format!("{FOLLOW} 'site.key' = 'source',"))
@@ -118,7 +119,7 @@ fn days(number: u32) -> String {
 }
 
 #[test]
-fn windows_that_a_new_text_loses_are_counted_before_it_and_told_after_it() {
+fn windows_dropped_by_new_revision_are_counted_before_and_reported_after() {
     let mut fleet = Fleet::start(seed(), &["plant-a", "plant-b"]);
     let job = submit(&mut fleet, &days(10));
     let keys: BTreeSet<u32> = fleet.sites.iter().flat_map(|site| site.feeder.fed.iter().map(|row| row.key)).collect();

@@ -1,4 +1,4 @@
-//! What people do to a fleet that is no fault, and what a backup does to it.
+//! Effects of operator actions on a fleet that are not faults, including restoring from a backup.
 
 use ef_tests::Run;
 use ef_tests::cluster::{Cluster, Options, Who, WorkerOptions};
@@ -12,7 +12,7 @@ use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
 use ef_tests::workload::Row;
 
-/// All rows go up as they are.
+/// SQL that sends all rows to the cloud unchanged.
 fn rows_up() -> String {
     input(FOLLOW)
         + "CREATE TABLE kept (source STRING, `partition` INT, seq INT)
@@ -40,7 +40,7 @@ fn fed(fleet: &Fleet) -> Vec<String> {
 }
 
 #[test]
-fn job_above_that_is_rescaled_goes_on_with_the_rows_of_each_site() {
+fn rescaled_cloud_job_resumes_with_rows_of_each_site() {
     let mut fleet = Fleet::start(seed(), &["plant-a", "plant-b"]);
     let job = submit(&mut fleet, &totals(FOLLOW));
     for parallelism in ["3", "2"] {
@@ -62,7 +62,7 @@ fn job_above_that_is_rescaled_goes_on_with_the_rows_of_each_site() {
 }
 
 #[test]
-fn savepoint_of_a_job_that_ran_on_starts_one_with_streams_of_its_own() {
+fn savepoint_of_job_that_kept_running_starts_job_with_new_streams() {
     let mut fleet = Fleet::start(seed(), &["plant-a", "plant-b"]);
     let job = submit(&mut fleet, &rows_up());
     fleet.sites[0].link.cut();
@@ -81,7 +81,7 @@ fn savepoint_of_a_job_that_ran_on_starts_one_with_streams_of_its_own() {
     let job = fleet.cloud.ctl.submit("again", &rows_up(), &["--from-savepoint", &savepoint]);
     await_sites(&fleet, &job, 2);
     fleet.feed(1);
-    // The sites' part begins anew, and so does what it reads.
+    // The sites' part of the job starts from scratch, and reads its input again.
     let all = fed(&fleet);
     let came = wait::until(PATIENCE, || kept(&fleet).len() >= before.len() + all.len());
     fleet.cloud.ctl.drain(&job);
@@ -92,7 +92,7 @@ fn savepoint_of_a_job_that_ran_on_starts_one_with_streams_of_its_own() {
 }
 
 #[test]
-fn cloud_that_is_restored_from_a_backup_has_all_rows_but_those_that_it_counts() {
+fn cloud_restored_from_backup_counts_all_missing_rows() {
     let mut fleet = Fleet::start(seed(), &["plant-a", "plant-b"]);
     let job = submit(&mut fleet, &rows_up());
     await_rows("before the backup", &fleet.cloud.ctl.directory().join("kept"), fed(&fleet).len());
@@ -121,14 +121,14 @@ fn cloud_that_is_restored_from_a_backup_has_all_rows_but_those_that_it_counts() 
     let (found, all) = (kept(&fleet), fed(&fleet));
     assert!(found.windows(2).all(|pair| pair[0] != pair[1]), "rows came twice");
     let missing = all.iter().filter(|row| found.binary_search(row).is_err()).count() as u64;
-    // A site deletes whole files, so it may still have what both checkpoints above had.
+    // A site deletes only whole log files, so it may still have rows that both checkpoints of the cloud covered.
     let said = ["out", "err"].map(|end| std::fs::read_to_string(home.join(format!("serve.{end}"))).unwrap_or_default());
-    // A number of the log may also be event time without rows.
+    // The count may be higher: a sequence number of the log can also be a watermark without rows.
     let counted = counted(&said.concat());
     assert!((missing..missing + 100).contains(&counted), "{missing} rows are missing, {counted} are counted");
 }
 
-/// Rows that the job above says it has missed.
+/// The number of rows that the cloud's job reports as missed in its log.
 fn counted(said: &str) -> u64 {
     let gap = |line: &str| {
         let (_, gap) = line.split_once(" no longer has rows ")?;
@@ -148,7 +148,7 @@ fn coordinator_that_is_restored_from_a_backup_gets_its_workers_back() {
     cluster.kill(Who::Coordinator);
     let (data, backup) = (work.path().join("data-coordinator"), work.path().join("backup"));
     put(&data, &backup);
-    // Each start is a term more.
+    // Each restart increments the Raft term.
     for _ in 0..3 {
         cluster.restart(Who::Coordinator);
         cluster.await_ready(Who::Coordinator);

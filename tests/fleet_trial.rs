@@ -1,5 +1,6 @@
-//! The trial of a new user: three factories with a broker of their own each, below a cloud with a login. Whatever goes wrong over
-//! a weekend, totals and alarms are of all that was sent but what is told to be late or lost, and each standstill has its reason.
+//! A new user's trial: three factories, each with its own broker, connected to a cloud that requires a login. Despite a
+//! weekend of faults, totals and alarms cover all rows except those reported as late or lost, and each stall has a
+//! stall reason.
 
 use ef_tests::disk::Disk;
 use ef_tests::fleet::Place;
@@ -10,16 +11,16 @@ use ef_tests::wait::PATIENCE;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Of the site with the small disk. Its pictures come to 42 MB, and to 30 when they are compressed; each may lie there twice.
+/// Size of the small disk of one site. Its pictures take 42 MB, or 30 MB compressed, and each may be stored twice.
 const DISK_MEGABYTES: u32 = 32;
 const PICTURE_BYTES: usize = 30_000;
 const PICTURES_S: u64 = 140;
 
-/// Sites keep their rows for so many checkpoints of the cloud: as long as its last backup is to lose none.
+/// Sites retain their rows for this many checkpoints of the cloud: long enough that restoring its last backup loses none.
 const KEPT: &str = "SET 'execution.checkpointing.num-retained' = '60';";
 const MEAN: (&str, &str) = (", mean DOUBLE", ", AVG(CAST(temperature AS DOUBLE))");
 
-/// Waits until the job says why it stands still, in these words.
+/// Waits until the job's stall reason contains `words`.
 #[track_caller]
 fn await_reason(fleet: &Factories, place: &Place, words: &[&str]) {
     let row = place.ctl.wait_job("fleet", &format!("a reason with {words:?}"), PATIENCE, |row| {
@@ -46,7 +47,7 @@ fn three_factories_are_left_alone_over_a_weekend() {
     fleet.work(30);
     fleet.await_totals("two factories");
 
-    // A third one needs no new text. It has a small disk.
+    // A third factory joins without a change of the SQL. It has a small disk.
     let mut lack = None;
     let disk = |directory: &Path| Disk::new(directory, DISK_MEGABYTES).map_err(|error| lack = Some(error)).ok();
     fleet.join("plant-trondheim", disk).expect("there was a broker before");
@@ -57,13 +58,13 @@ fn three_factories_are_left_alone_over_a_weekend() {
     fleet.work(30);
     fleet.await_totals("a factory that came later");
 
-    // The disk of the cloud is lost, and the last backup takes its place.
+    // The cloud loses its disk and is restored from the last backup.
     let backup = fleet.back_up();
     fleet.work(30);
     fleet.await_totals("after the backup");
     fleet.restore(&backup);
 
-    // A broker is away, then a site and the cloud are killed.
+    // A broker goes down, then a site and the cloud are killed.
     fleet.all[oslo].broker.stop().expect("it ends");
     fleet.all[oslo].is_silent = true;
     await_reason(&fleet, &fleet.all[oslo].site, &["table `readings`", "MQTT broker"]);
@@ -77,7 +78,7 @@ fn three_factories_are_left_alone_over_a_weekend() {
     fleet.work(25);
     fleet.await_totals("restored, and killed");
 
-    // A new aggregate while a site is cut off.
+    // Add an aggregate while a site is disconnected.
     fleet.all[bergen].link.cut();
     fleet.work(25);
     await_reason(&fleet, &fleet.cloud, &["event time of table `readings`", "site `plant-bergen` is away"]);
@@ -87,7 +88,7 @@ fn three_factories_are_left_alone_over_a_weekend() {
     fleet.work(25);
     fleet.await_totals("a new aggregate");
 
-    // A small disk is full.
+    // Fill the small disk.
     fleet.all[trondheim].link.cut();
     fleet.all[trondheim].picture_bytes = PICTURE_BYTES;
     fleet.work(PICTURES_S);
@@ -100,7 +101,7 @@ fn three_factories_are_left_alone_over_a_weekend() {
     fleet.await_totals("a full disk");
     fleet.await_pictures("a full disk");
 
-    // That site goes for good, with the windows that were open there.
+    // That site is lost permanently, together with its open windows.
     fleet.all[trondheim].await_alarms("before its end");
     fleet.all[trondheim].site.kill();
     (fleet.all[trondheim].is_silent, fleet.all[trondheim].is_gone) = (true, true);
@@ -109,7 +110,7 @@ fn three_factories_are_left_alone_over_a_weekend() {
     fleet.cloud.ctl.efctl(&["delete", "site", "plant-trondheim"]).success();
     fleet.await_totals("a deleted site");
 
-    // Another one is away for too long: windows come without it, and its rows are late.
+    // Another site is offline for too long: windows close without it, and its rows are late.
     replace(&fleet, &text("", "'offline.max-hold' = '5 s',", MEAN.0, MEAN.1));
     fleet.all[bergen].link.cut();
     fleet.all[bergen].is_gone = true;
@@ -119,7 +120,7 @@ fn three_factories_are_left_alone_over_a_weekend() {
     fleet.work(25);
     fleet.cloud.ctl.wait_job("fleet", "two sites", PATIENCE, |row| row["sites_running"] == 2);
 
-    // Windows that were open at the lost site went with it.
+    // The windows that were open at the lost site are lost too.
     fleet.cloud.ctl.drain("fleet");
     let job = fleet.cloud.ctl.job("fleet").expect("it is listed");
     let late = job["losses"]["late_rows"].as_u64().expect("a number");

@@ -1,5 +1,5 @@
-//! Recorded jobs give the rows that Flink gave, at parallelism 1 and 4, on memory and on RocksDB; so do queries made by chance,
-//! and expressions made by chance have its values.
+//! Recorded jobs produce the same rows as Flink, at parallelism 1 and 4, in memory and on RocksDB. So do random
+//! queries, and random expressions have the same values as in Flink.
 
 use ef_tests::recorded::{Case, cases, difference, left, same};
 use ef_tests::rows::directory;
@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// What EdgeFlow lacks or does otherwise yet, by the beginnings of the jobs' names.
+/// Name prefixes of the jobs that EdgeFlow does not support yet or runs differently.
 const NOT_YET: &[&str] = &[];
 
-/// Rows as new as the newest that Flink calls late all the same, by the beginning of the job's name. EdgeFlow keeps them.
+/// Rows that Flink drops as late although they have the maximum timestamp, by prefix of the job's name. EdgeFlow keeps them.
 const LOST_BY_FLINK: &[(&str, &str)] =
     &[("098", r#"{"k":"b","ts":"2026-01-01 00:00:01","v":5,"before_it":null,"two_before":-1,"step":null}"#)];
 
@@ -69,7 +69,7 @@ fn check(case: &Path, parallelism: &str, backend: &str) -> Result<(), String> {
     difference(found, expected)
 }
 
-/// What all sinks have written.
+/// The concatenated output of all sinks.
 fn all(folder: &Path) -> String {
     let entries = std::fs::read_dir(folder).expect("readable").map(|entry| entry.expect("readable").path());
     let below = entries.filter(|path| path.is_dir()).map(|path| all(&path)).collect::<String>();
@@ -80,8 +80,9 @@ fn table(text: &str) -> Vec<Object> {
     left(text).unwrap_or_else(|e| panic!("{e}"))
 }
 
-/// Each expression of `flink/expressions.ndjson` with the values that Flink gave it in the rows of `flink/input.ndjson`, or the
-/// one that it has in all of them. `SET …` holds for those below it. `flink/record.py` records them anew.
+/// Each expression of `flink/expressions.ndjson` with Flink's values for the rows of `flink/input.ndjson`, or with a
+/// single value if that is the same for all rows. `SET …` applies to the expressions after it. `flink/record.py`
+/// records them again.
 fn recorded(folder: &Path) -> Vec<(String, Vec<Value>)> {
     let text = std::fs::read_to_string(folder.join("expressions.ndjson")).expect("recorded values");
     let case = |line: &str| {
@@ -92,7 +93,7 @@ fn recorded(folder: &Path) -> Vec<(String, Vec<Value>)> {
     text.lines().map(case).collect()
 }
 
-/// Expressions of one job.
+/// Number of expressions evaluated in one job.
 const TOGETHER: usize = 200;
 
 #[test]
@@ -120,7 +121,7 @@ fn expressions_have_the_values_that_flink_gave() {
         for (i, (text, expected)) in cases.iter().enumerate() {
             ran += 1;
             let found: Vec<&Value> = rows.iter().map(|row| &row[&format!("c{i}")]).collect();
-            // A single value is that of all rows.
+            // A single expected value applies to all rows.
             let is_same = match expected.as_slice() {
                 [one] => found.iter().all(|value| same(value, one)),
                 all => found.len() == all.len() && found.iter().zip(all).all(|(a, b)| same(a, b)),
@@ -134,15 +135,15 @@ fn expressions_have_the_values_that_flink_gave() {
     assert!(ran > 0 && wrong.is_empty(), "{wrong}");
 }
 
-/// Processes at a time.
+/// Number of concurrent processes.
 const AT_ONCE: usize = 3;
 
-/// Each query runs with the first one, every fourth also with the second.
+/// Each query runs with the first setting; every fourth query also runs with the second.
 const SETTINGS: [(&str, &str); 2] = [("1", "memory"), ("2", "rocksdb")];
 
 /// `flink/random/compare.py --record` writes these queries.
 #[test]
-fn queries_made_by_chance_leave_the_rows_that_flink_left() {
+fn random_queries_match_flink_results() {
     let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("recorded");
     let below = |folder: &Path| -> Vec<PathBuf> {
         std::fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("readable").path()).collect()

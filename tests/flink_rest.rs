@@ -33,7 +33,7 @@ fn dashboard_shows_jobs_and_command_line_saves_stops_and_cancels_them() {
             jobs["jobs"].as_array().expect("a list").iter().find(|job| job["name"] == name).expect("it is listed");
         job["jid"].as_str().expect("an id").to_string()
     };
-    // A form of another site can send this request.
+    // A cross-origin HTML form could send this request.
     let form = ask(&address, "POST", &format!("/jobs/{}/stop", id("rooms")), &[("content-type", "text/plain")], "{}");
     assert_eq!(form.expect("it answers").status, 403);
     let run = |action: &str, args: &[&str]| flink.command(work.path(), &address, action, args);

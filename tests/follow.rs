@@ -1,5 +1,5 @@
-//! `source.monitor-interval`: a followed directory gives new files and appended lines while the job runs; Ctrl-C takes
-//! a last checkpoint, and the next run loses and doubles nothing.
+//! `source.monitor-interval`: the source reads new files and appended lines of a monitored directory while the job
+//! runs. Ctrl-C takes a final checkpoint, and the next run neither loses nor duplicates rows.
 
 use ef_tests::events::timestamp;
 use ef_tests::rows::directory;
@@ -52,7 +52,7 @@ fn new_files_and_appended_lines_come_once_across_ctrl_c() {
         append(work, "a", &lines(1000..1500));
         append(work, "below/b", &lines(1500..2000));
         await_rows(&mut running, work, 2000);
-        // Half of a line is no row yet.
+        // An incomplete line is not a row yet.
         append(work, "a", "{\"id\":");
         append(work, "c", &lines(2001..2500));
         await_rows(&mut running, work, 2499);
@@ -60,7 +60,7 @@ fn new_files_and_appended_lines_come_once_across_ctrl_c() {
         assert_eq!(running.wait().expect("it stops").code, Some(130));
         let before = ids(work).len();
         assert_eq!(before, 2499);
-        // While nobody looks: the rest of the line, more lines, a new file.
+        // While the job is stopped, write the rest of the line, more lines and a new file.
         append(work, "a", "2000}\n");
         append(work, "below/b", &lines(2500..3000));
         append(work, "d", &lines(3000..3500));
@@ -75,7 +75,7 @@ fn new_files_and_appended_lines_come_once_across_ctrl_c() {
     }
 }
 
-/// logrotate with `copytruncate`, rsync and compression, live and while the job is stopped.
+/// Covers logrotate with `copytruncate`, rsync and compression, both while the job runs and while it is stopped.
 #[test]
 fn rotated_copied_and_compressed_logs_come_once_across_kill_9() {
     for parallelism in ["1", "3"] {
@@ -101,13 +101,13 @@ fn rotated_copied_and_compressed_logs_come_once_across_kill_9() {
         await_rows(&mut running, work, 600);
         copy_and_empty("a.log.1");
         append(work, "a.log", &lines(600..1000));
-        // rsync: a longer copy takes the place of the file.
+        // As rsync does: replace the file with a longer copy.
         std::fs::write(log(".b.log.x7"), lines(300..600) + &lines(1000..1100)).expect("writable");
         std::fs::rename(log(".b.log.x7"), log("b.log")).expect("writable");
         await_rows(&mut running, work, 1100);
         running.signal(libc::SIGKILL);
         running.wait().expect("it is gone");
-        // While nobody looks: the rest of a log is in an archive, its name is in use again.
+        // While the job is stopped, the unread rest of a log is archived and its file name is reused.
         append(work, "a.log", &lines(1100..1200));
         std::fs::rename(log("a.log.1"), log("a.log.2")).expect("writable");
         pack("a.log.2", "a.log.2.gz");
@@ -128,7 +128,7 @@ fn rotated_copied_and_compressed_logs_come_once_across_kill_9() {
     }
 }
 
-/// A subtask without files has no event time to wait for, once the idle timeout has passed.
+/// After the idle timeout, a subtask without files no longer holds back the watermark.
 #[test]
 fn subtasks_without_files_hold_back_no_window() {
     let work = tempfile::tempdir().expect("a temporary directory");

@@ -1,5 +1,5 @@
-//! Formats of messages in files: what a database's changes add up to, through filters and aggregates, is what a naive
-//! fold of them gives; and raw lines.
+//! Message formats in files: filters and aggregates over a database's CDC stream give the same result as a naive fold
+//! of the changes. Also covers the `raw` format.
 
 use ef_tests::Run;
 use ef_tests::rows::{Row, assert_same, directory};
@@ -26,7 +26,7 @@ struct Account {
 
 type Table = BTreeMap<i64, Account>;
 
-/// Writes the changes of a table as Debezium does; what the table is in the end.
+/// Writes the changes of a table as Debezium does, and returns the final table.
 fn write_changes(work: &Path, seed: u64) -> Table {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut table = Table::new();
@@ -49,7 +49,7 @@ fn write_changes(work: &Path, seed: u64) -> Table {
             None => drop(table.remove(&id)),
         }
         if op == "d" {
-            // The tombstone behind a deletion.
+            // The tombstone that follows a deletion.
             text.push('\n');
         }
     }
@@ -65,7 +65,7 @@ fn rows(objects: Vec<Object>, columns: &[&str]) -> Vec<Row> {
     objects.iter().map(|object| columns.iter().map(|column| text(&object[*column])).collect()).collect()
 }
 
-/// Region, rows, sum and most of the amounts, of those with an amount above zero.
+/// Per region: row count, sum and maximum of the amounts, over rows with a positive amount.
 fn by_region(table: &Table) -> Vec<Row> {
     let mut regions: BTreeMap<u32, (u64, i64, i64)> = BTreeMap::new();
     for account in table.values().filter(|account| account.amount > 0) {

@@ -1,5 +1,5 @@
-//! Flink's functions give what they give in Flink. Functions of one's own: the projects that users copy build and pass their own
-//! tests, on one machine and on a cluster.
+//! Built-in functions return the same values as in Flink. User-defined functions: the template projects build and pass
+//! their own tests, on one machine and on a cluster.
 
 use ef_tests::cluster::{Cluster, Options};
 use ef_tests::missing::missing;
@@ -47,7 +47,7 @@ fn a_cluster_gets_the_module_with_the_job() {
     );
     let cluster = Cluster::start(work.path(), Options::workers(2));
     let job = cluster.submit("functions", &sql, &["-p", "3"]);
-    // The workers have it by now.
+    // The workers have already received the module, so the file is no longer needed.
     std::fs::remove_file(&module).expect("it was there");
     cluster.wait_state(&job, "FINISHED", Duration::from_secs(60));
     let mut last = std::collections::BTreeMap::new();
@@ -57,7 +57,7 @@ fn a_cluster_gets_the_module_with_the_job() {
             last.insert(data["bit"].as_i64().expect("a bit"), data["n"].as_i64().expect("a spread"));
         }
     }
-    // From the least to the greatest number below 1000 with this bit.
+    // The range (maximum - minimum) of the numbers below 1000 that have this bit set.
     let expected = (0..10i64).map(|bit| {
         let with = (0..1000i64).filter(|n| n >> bit & 1 == 1);
         (bit, with.clone().max().unwrap_or(0) - with.min().unwrap_or(0))
@@ -74,7 +74,7 @@ fn a_module_that_is_missing_or_fails_is_named() {
 }
 
 #[test]
-fn a_program_of_ones_own_has_functions_in_rust() {
+fn embedding_application_defines_functions_in_rust() {
     let program = efctl().with_file_name("examples").join("own_functions");
     if !program.is_file() {
         return missing("functions in Rust", "`make test` builds the example `own_functions`");
@@ -88,7 +88,7 @@ fn a_program_of_ones_own_has_functions_in_rust() {
     assert_eq!(out.lines().collect::<Vec<_>>(), [r#"{"d":9.3}"#, r#"{"d":25.0}"#, r#"{"d":null}"#], "{err}");
 }
 
-/// Calls and what Flink 2.3.0 gave for them, one a line.
+/// Function calls and their results in Flink 2.3.0, one per line.
 const RECORDED: &str = include_str!("functions/flink.tsv");
 
 #[test]
@@ -117,7 +117,7 @@ const READINGS: &str = r#"{"k":1,"s":"a","x":1.5,"n":10,"ts":"2024-01-01 00:00:0
 {"k":2,"s":"b","x":8.0,"n":5,"ts":"2024-01-01 00:00:05"}
 "#;
 
-/// The rows of a query over [`READINGS`]; of a changelog the last ones.
+/// Runs a query over [`READINGS`] and returns its rows; for a changelog, the final rows.
 fn read(work: &std::path::Path, query: &str) -> Vec<String> {
     std::fs::write(work.join("t.json"), READINGS).expect("writable");
     let table = "CREATE TABLE t (k INT, s STRING, x DOUBLE, n INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) \
@@ -131,7 +131,7 @@ fn read(work: &std::path::Path, query: &str) -> Vec<String> {
     rows
 }
 
-/// What Flink 2.3.0 gave for these queries and rows.
+/// The expected values are the results of Flink 2.3.0 for these queries and rows.
 #[test]
 fn aggregates_give_what_flink_gave() {
     let work = tempfile::tempdir().expect("a temporary directory");
@@ -182,7 +182,7 @@ fn aggregates_give_what_flink_gave() {
     }
 }
 
-/// Objects of JSON have strings as keys: any other key is its own text.
+/// JSON object keys are strings, so a key of any other type is converted to a string.
 #[test]
 fn maps_with_keys_of_any_type_are_written() {
     let work = tempfile::tempdir().expect("a temporary directory");

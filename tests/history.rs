@@ -1,5 +1,5 @@
-//! Inputs that end: every window is complete, whatever the order of the rows, of the files and of their parts, unless the
-//! job is told to judge rows as a stream's.
+//! Bounded inputs: every window is complete, whatever the order of rows, files and splits, unless the job is configured
+//! to treat rows as late as it would in a stream.
 
 use ef_tests::Run;
 use ef_tests::events::{BASE_MS, Reading, readings, timestamp};
@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 const MINUTE: i64 = 60_000;
 
-/// The orders that people's files have.
+/// Row orders that occur in users' files.
 const ORDERS: [&str; 6] = ["by time", "newest first", "by device", "days 1, 10, 2", "none", "kept and sent later"];
 
 fn order(readings: &mut [Reading], order: &str, rng: &mut SmallRng) {
@@ -29,7 +29,7 @@ fn order(readings: &mut [Reading], order: &str, rng: &mut SmallRng) {
         "days 1, 10, 2" => readings.sort_by_key(|r| ((r.ts - BASE_MS).div_euclid(1_200_000) + 1).to_string()),
         "none" => readings.shuffle(rng),
         _ => {
-            // A tenth comes all at once, long after its time.
+            // A tenth of the rows arrives in one burst, long after its event time.
             let (count, from) = (readings.len(), readings.len() / 5);
             readings.sort_by_key(|r| r.ts);
             readings[from..count - count / 5].rotate_left(count / 10);
@@ -50,7 +50,7 @@ fn lines(readings: &[Reading], format: &str) -> String {
     text
 }
 
-/// The files have names whose order says nothing.
+/// Writes the readings to files whose names are unrelated to the order of their rows.
 fn write_files(work: &Path, readings: &[Reading], files: usize, format: &str, packed: bool, rng: &mut SmallRng) {
     std::fs::create_dir_all(work.join("in")).expect("writable");
     let mut names: Vec<usize> = (1..=files).collect();
@@ -85,7 +85,7 @@ const TUMBLE: &str = "TUMBLE(TABLE sensor, DESCRIPTOR(ts), INTERVAL '1' MINUTE)"
 const HOP: &str = "HOP(TABLE sensor, DESCRIPTOR(ts), INTERVAL '1' MINUTE, INTERVAL '3' MINUTE)";
 const SESSION: &str = "SESSION(TABLE sensor PARTITION BY device_id, DESCRIPTOR(ts), INTERVAL '4' SECOND)";
 
-/// All rows at once, window by window.
+/// Computes the expected result of each window from all rows at once.
 fn expected(readings: &[Reading], window: &str) -> Vec<Row> {
     let mut windows: BTreeMap<(u32, i64), (u64, i64)> = BTreeMap::new();
     let mut add = |device: u32, start: i64, value: f64| {
@@ -148,7 +148,7 @@ fn every_window_is_complete_whatever_the_order_of_rows_and_files() {
     }
 }
 
-/// More rows than event time lags behind them.
+/// The history is longer than the number of rows by which the watermark lags.
 #[test]
 fn every_window_of_a_long_history_is_complete() {
     let seed = seed();
@@ -204,7 +204,7 @@ fn windows_are_complete_after_kills_in_the_middle() {
 }
 
 #[test]
-fn rows_are_judged_as_a_streams_where_the_job_or_a_late_table_says_so() {
+fn streaming_mode_or_late_table_makes_bounded_rows_late() {
     let rows = ["10:00:01", "10:00:58", "10:01:30", "10:00:59", "10:01:31"];
     let text: String = rows.iter().map(|time| format!("{{\"ts\":\"2026-03-14 {time}\"}}\n")).collect();
     let late = ", 'late.table' = 'late'";

@@ -1,5 +1,5 @@
-//! Rows to a web service that is slow, refuses, breaks off and is away: each arrives at least once, in batches that a
-//! service can tell apart by their key.
+//! The HTTP sink against a service that is slow, rejects requests, drops connections or is down: each row arrives at
+//! least once, in batches that the service can deduplicate by their key.
 
 use ef_tests::Run;
 use ef_tests::servers::http::{Answer, Http, Request};
@@ -7,7 +7,8 @@ use ef_tests::table::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// Answers the request of a number and a body by `status`; 0 hangs up. Its address, and itself.
+/// Starts a service and returns its address and handle. `status` maps a request's index and body to a status code; 0
+/// closes the connection.
 fn service(status: impl Fn(usize, &str) -> u16 + Send + Sync + 'static) -> (String, Http) {
     let http = Http::start(move |before, request| match status(before.len(), &request.body) {
         0 => None,
@@ -20,7 +21,7 @@ fn key(request: &Request) -> &str {
     request.header("idempotency-key")
 }
 
-/// Numbers from 1 to `rows`, so many a second, to the service.
+/// SQL that sends the numbers from 1 to `rows` to the service, at `per_second` rows per second.
 fn job(url: &str, rows: u32, per_second: Option<u32>, options: &str) -> String {
     let pace = per_second.map(|n| format!(", 'rows-per-second' = '{n}'")).unwrap_or_default();
     format!(
@@ -37,7 +38,7 @@ fn numbers(body: &str) -> Vec<u64> {
     rows.into_iter().map(|row| row["n"]).collect()
 }
 
-/// What a service has that takes each key once.
+/// The rows that remain when the service deduplicates requests by key.
 fn kept(service: &Http) -> Vec<u64> {
     let mut keys = BTreeSet::new();
     let came = service.requests();
@@ -67,7 +68,8 @@ fn rows_arrive_once_and_in_order_at_a_service_that_heeds_the_key() {
 #[test]
 fn service_that_is_busy_with_the_first_attempt_gets_its_rows_once() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    // The first request of each key gets no answer, the second comes too early; a refusal would drop its rows.
+    // For each key, the first request gets no response and the retry gets 409 (still in progress). Treating 409 as a
+    // rejection would drop the rows.
     let hook = Http::start(|before, request| match before.iter().filter(|one| key(one) == key(request)).count() {
         0 => None,
         1 => Some(Answer::new(409, "the first one is being processed")),
@@ -88,7 +90,7 @@ fn every_row_arrives_though_the_job_is_killed() {
     loop {
         let mut running = Run::sql(work.path(), &sql).args(&["--state-dir", "state"]).start().expect("efctl starts");
         let before = hook.requests().len();
-        // Some have got through, and there are more.
+        // Kill the job when some requests have arrived and more are pending.
         running.until(|| kills < 4 && hook.requests().len() >= before + 10).expect("it runs");
         if running.ended() {
             running.wait().expect("it has ended").success();
@@ -106,7 +108,7 @@ fn every_row_arrives_though_the_job_is_killed() {
 }
 
 #[test]
-fn refused_rows_fail_the_job_or_are_counted_as_the_table_says() {
+fn rejected_rows_fail_the_job_or_are_counted_as_configured() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let (url, hook) = service(|_, body| if numbers(body).contains(&15) { 422 } else { 200 });
     let options = ", 'sink.batch.max-rows' = '10'";

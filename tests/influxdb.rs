@@ -1,5 +1,5 @@
-//! Points in a real QuestDB, InfluxDB and VictoriaMetrics: each row is there once whatever breaks, and its values are those that
-//! were written.
+//! The line-protocol sink against a real QuestDB, InfluxDB and VictoriaMetrics: each row is stored once despite
+//! failures, with the values that were written.
 
 use crate::{example, manual};
 use ef_tests::Run;
@@ -18,7 +18,7 @@ use std::path::Path;
 
 const ROWS: u64 = 8_000;
 
-/// The rows of a query, after the server has put all that it took into its tables.
+/// Runs a query once the server has applied all accepted writes to its tables.
 fn rows(db: &QuestDb, sql: &str) -> Vec<Vec<Value>> {
     let open = "SELECT count() FROM wal_tables() WHERE writerTxn <> sequencerTxn";
     let settled = || db.query(open).expect("it answers") == [[json!(0)]];
@@ -69,13 +69,13 @@ fn victoriametrics_has_each_point_once_and_as_it_was_written() {
         }
         rows
     };
-    // The server answers a request before it has stored the rows.
+    // The server responds to a request before it has stored the rows.
     wait::until(PATIENCE, || stored().len() >= texts.rows.len() - texts.refused);
     texts.assert_stored(&stored());
     example::fifty_kills("influxdb", &["victoriametrics", &format!("http://{}", db.address())]);
 }
 
-/// Rows with random texts of the characters that have a meaning to the protocol: `n`, the tags `a` and `b`, and the field `s`.
+/// Rows with random strings of the protocol's special characters: `n`, the tags `a` and `b`, and the field `s`.
 struct Texts {
     seed: u64,
     rows: Vec<[Value; 4]>,
@@ -84,7 +84,7 @@ struct Texts {
 }
 
 impl Texts {
-    /// Writes them to the measurement `texts`. `more`: other options of the table.
+    /// Writes the rows to the measurement `texts`. `more`: extra table options.
     fn write(server: &str, address: &str, more: &str) -> Texts {
         let (seed, work) = (seed(), tempfile::tempdir().expect("a temporary directory"));
         let mut rng = SmallRng::seed_from_u64(seed);
@@ -112,7 +112,7 @@ impl Texts {
         Texts { seed, rows, refused }
     }
 
-    /// Each row is stored as it was written, or counted as dropped. `stored`: the first columns of the server's rows.
+    /// Asserts that each row is stored as written, or counted as dropped. `stored`: the first columns of the server's rows.
     fn assert_stored(&self, stored: &[Vec<Value>]) {
         let Texts { seed, rows, refused } = self;
         let mut missing: Vec<Option<&[Value; 4]>> = rows.iter().map(Some).collect();
@@ -128,7 +128,7 @@ impl Texts {
     }
 }
 
-/// Requests that are refused or cut off, and kill -9 of the job.
+/// Injects rejected and interrupted requests, and kills the job with kill -9.
 fn each_row_is_there_once_after_50_failures(db: &QuestDb, work: &Path) {
     table(db, "numbers (device SYMBOL, n LONG, ts TIMESTAMP)", "ts, device");
     let seed = seed();
@@ -189,7 +189,7 @@ fn values_read_back_equal(db: &QuestDb, work: &Path) {
         (json!([text, text, n, d, at.is_multiple_of(2)]), format!("2026-03-14 00:00:00.{at:03}"))
     };
     let mut expected: Vec<_> = texts.iter().enumerate().map(|(at, text)| row(at, text)).collect();
-    // To the server an empty tag is none.
+    // The server treats an empty tag as missing.
     expected.push((json!([null, "", 7, null, false]), "2026-03-14 00:00:01.000".into()));
     let line = |(values, ts): &(Value, String)| {
         let tag = values[0].as_str().unwrap_or_default();
@@ -211,7 +211,7 @@ fn values_read_back_equal(db: &QuestDb, work: &Path) {
     assert_eq!(found.into_iter().map(Value::from).collect::<Vec<_>>(), expected);
 }
 
-/// A text for a column of numbers.
+/// Writes a string to a numeric column, which the server rejects.
 fn refused_row_is_named_or_left_out(db: &QuestDb, work: &Path) {
     table(db, "taken (id SYMBOL, v LONG, ts TIMESTAMP)", "ts, id");
     let sql = |rule: &str| {

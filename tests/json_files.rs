@@ -1,5 +1,6 @@
-//! JSON as programs, boards and people save it: arrays, objects over many lines or all on one, values around the
-//! readings, words for numbers, times of every spelling. The rows come, or the message says what would help.
+//! JSON as applications, devices and users save it: arrays, multi-line objects, many objects on one line, readings
+//! nested in an envelope, words in place of numbers, and timestamps in any format. Either the rows are read, or the
+//! error suggests a fix.
 
 use ef_tests::Run;
 use ef_tests::table::objects;
@@ -7,7 +8,7 @@ use serde_json::{Value, json};
 use std::fmt::Write;
 use std::path::Path;
 
-/// The rows of `input.json` by a table of these columns and options; or what efctl said.
+/// Reads `input.json` with a table of these columns and options. Returns the rows, or the error that `efctl` printed.
 fn read(work: &Path, text: &str, columns: &str, options: &str) -> Result<Vec<Value>, String> {
     std::fs::write(work.join("input.json"), text).expect("writable");
     let sql = format!(
@@ -28,7 +29,7 @@ fn sorted(mut rows: Vec<Value>) -> Vec<Value> {
 }
 
 #[test]
-fn a_file_has_the_same_rows_in_every_form_also_in_parts() {
+fn every_json_layout_gives_the_same_rows_also_in_splits() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let rows: Vec<Value> = (0..3000).map(|n| json!({"n": n, "s": format!("line\n{{{n}}}]")})).collect();
     let printed = |row: &Value| format!("{row:#}\n");
@@ -107,7 +108,7 @@ fn times_are_read_in_every_spelling_or_refused_with_the_option_that_helps() {
 }
 
 #[test]
-fn a_sensor_that_says_nan_loses_that_value_alone() {
+fn nan_from_a_sensor_loses_only_that_value() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let text = "{\"n\":1,\"t\":21.5,\"h\":40}\n{\"n\":2,\"t\":nan,\"h\":41}\n{\"n\":3,\"t\":-Infinity,\"h\":42}\n";
     let columns = "n INT, t DOUBLE, h DOUBLE";

@@ -1,12 +1,12 @@
-//! What the exactly-once sink builds on, walked against a real Apache Kafka: transactions, the marker in them, fencing,
-//! and what readers see of it; also after kill -9 of the broker, and for users who may not do everything.
+//! Verifies against a real Apache Kafka what the exactly-once sink relies on: transactions, the epoch marker in them,
+//! fencing, and what consumers see; also after kill -9 of the broker, and for users with restricted permissions.
 
 use ef_tests::servers::kafka::{ADMIN, Isolation, Kafka, Options, Resource, Right, Row, Transactions, unique};
 use ef_tests::wait;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use std::time::Duration;
 
-/// As the sink will write it.
+/// Marker metadata in the format that the sink writes.
 const METADATA: &str = "v1 lineage=5d1c9a rows=3 crc=0a1b2c3d";
 
 fn texts(kafka: &Kafka, topic: &str, isolation: Isolation) -> Vec<String> {
@@ -25,7 +25,7 @@ fn code(error: &anyhow::Error) -> Option<RDKafkaErrorCode> {
     error.downcast_ref::<KafkaError>().and_then(KafkaError::rdkafka_error_code)
 }
 
-/// Rows and marker of an epoch are at the broker; nothing is decided.
+/// Sends the rows and the marker of an epoch to the broker, leaving the transaction open.
 fn prepare(transactions: &Transactions, topic: &str, epoch: i64, rows: &[&str]) {
     let prepare = || -> KafkaResult<()> {
         transactions.begin()?;
@@ -122,7 +122,7 @@ fn rows_come_back_as_they_were_written() {
 }
 
 #[test]
-fn kill_9_of_the_broker_loses_nothing_committed_and_users_may_do_what_they_were_given() {
+fn broker_kill_loses_no_committed_rows_and_acls_are_enforced() {
     let user = ("ef", "ef-pw-77");
     let options = Options { users: vec![user], tls: true, message_bytes_max: Some(20_000), ..Options::default() };
     let Some(mut kafka) = Kafka::start("a broker that is killed, with users and TLS", options) else { return };
@@ -156,7 +156,7 @@ fn kill_9_of_the_broker_loses_nothing_committed_and_users_may_do_what_they_were_
     assert!(!kafka.client().answers(Duration::from_secs(1)), "it is dead");
     kafka.start_again().expect("it starts again");
 
-    // Another process took the slot over.
+    // Simulate another process that takes over the slot.
     let next = kafka.client().transactions(id, id).expect("it fences the other");
     assert_eq!(marker(&kafka, id, topic), Some((1, METADATA.to_string())));
     assert_eq!(texts(&kafka, topic, Isolation::Committed), before);

@@ -1,5 +1,5 @@
-//! `'connector' = 'kafka'` and `'upsert-kafka'` as sinks, against a real Apache Kafka: what a reader of committed records
-//! sees is every row once and in order, through kill -9 of the job and of the broker, rescaling, and a broker that is away.
+//! `'connector' = 'kafka'` and `'upsert-kafka'` as sinks, against a real Apache Kafka: a `read_committed` consumer sees
+//! every row once and in order, despite kill -9 of the job or the broker, rescaling, and broker outages.
 
 use ef_tests::servers::kafka::{Client, Isolation, Kafka, Options, Record, Resource, Right, Row, unique};
 use ef_tests::{Done, Run, wait};
@@ -15,7 +15,7 @@ fn work() -> TempDir {
     tempfile::tempdir().expect("a temporary directory")
 }
 
-/// From one topic to another; `with`: more options of the sink.
+/// SQL that copies one topic to another. `with`: extra sink options.
 pub fn copy(client: &Client, topics: &Topics, source: &str, with: &str) -> String {
     let at = format!("'connector' = 'kafka', 'properties.bootstrap.servers' = '{}'", client.bootstrap());
     let Topics { input, output } = topics;
@@ -29,7 +29,7 @@ pub fn copy(client: &Client, topics: &Topics, source: &str, with: &str) -> Strin
     )
 }
 
-/// The same from another source.
+/// Replaces the source table in `sql` with `source`.
 fn with_source(sql: &str, source: &str) -> String {
     let (from, to) = (sql.find("CREATE TABLE source").expect("there"), sql.find("CREATE TABLE result").expect("there"));
     format!("{}{source}{}", &sql[..from], &sql[to..])
@@ -44,7 +44,7 @@ pub struct Topics {
     pub output: String,
 }
 
-/// Both with three partitions.
+/// Creates an input and an output topic with three partitions each.
 pub fn topics(client: &Client) -> Topics {
     let name = unique("sink");
     let topics = Topics { input: format!("{name}-in"), output: format!("{name}-out") };
@@ -56,7 +56,7 @@ pub fn topics(client: &Client) -> Topics {
 
 const KEYS: i64 = 50;
 
-/// Rows of one key are in one partition, in order.
+/// Generates numbered rows. The rows of one key are in one partition, in order.
 pub fn numbers(numbers: std::ops::Range<i64>) -> Vec<Row> {
     let row = |n: i64| {
         let key = n % KEYS;
@@ -70,7 +70,8 @@ fn number(record: &Record) -> i64 {
     row["n"].as_i64().expect("a number")
 }
 
-/// Each number once, those of a key in order and in one partition, and no transaction is open.
+/// Asserts that the topic has each number once, that those of a key are in order and in one partition, and that no
+/// transaction is open.
 #[track_caller]
 pub fn assert_exact(client: &Client, topic: &str, expected: std::ops::Range<i64>) {
     client.wait_closed(topic).expect("no transaction is open");
@@ -98,7 +99,7 @@ fn error(done: Done) -> String {
     done.stderr
 }
 
-/// Directories of complete checkpoints by epoch.
+/// Directories of completed checkpoints by epoch.
 fn checkpoints(state: &Path) -> BTreeMap<u64, PathBuf> {
     let mut found = BTreeMap::new();
     let mut folders = vec![state.to_path_buf()];
@@ -130,7 +131,7 @@ fn rows_of_a_bounded_job_are_all_committed_at_any_parallelism() {
         let sql = copy(client, &topics, BOUNDED, EXACTLY_ONCE);
         Run::sql(work.path(), &sql).args(&["-p", parallelism]).done().success();
         assert_exact(client, &topics.output, 0..5000);
-        // Other clients of Kafka find a key in the same partition.
+        // The sink must choose the same partition for a key as other Kafka clients.
         let murmur = client.clone().set("partitioner", "murmur2_random");
         let keys: Vec<Row> = (0..KEYS).map(|key| Row::new("{}").key(format!("key-{key}"))).collect();
         let records = client.read_all(&topics.output, Isolation::Committed).expect("it can be read");
@@ -144,7 +145,7 @@ fn rows_of_a_bounded_job_are_all_committed_at_any_parallelism() {
 }
 
 #[test]
-fn rows_of_a_checkpoint_that_a_crash_kept_from_kafka_come_after_it_once() {
+fn checkpointed_rows_uncommitted_at_crash_arrive_once_after_restart() {
     let Some(kafka) = Kafka::start("a crash before the commit", Options::default()) else { return };
     let (client, topics, work) = (kafka.client().clone(), topics(kafka.client()), work());
     let sql = copy(&client, &topics, FOLLOW, EXACTLY_ONCE);
@@ -164,7 +165,8 @@ fn rows_of_a_checkpoint_that_a_crash_kept_from_kafka_come_after_it_once() {
         client.produce(&topics.input, &numbers(all..all + 2000)).expect("rows are written");
         all += 2000;
         if round % 2 == 0 {
-            // A checkpoint has completed, and its rows may be on their way; no answer comes any more, and checkpoints go on.
+            // A checkpoint has completed and its rows may be in flight. Now the broker stops responding, while
+            // checkpoints continue.
             running.until(|| newest_manifest(&state) > before).expect("checkpoints go on");
             kafka.freeze();
             let before = newest_manifest(&state);
@@ -184,14 +186,14 @@ fn rows_of_a_checkpoint_that_a_crash_kept_from_kafka_come_after_it_once() {
 }
 
 #[test]
-fn while_the_broker_is_away_checkpoints_go_on_until_the_spool_is_full() {
+fn checkpoints_continue_during_broker_outage_until_spool_is_full() {
     let Some(mut kafka) = Kafka::start("a broker that is away from a sink", Options::default()) else { return };
     let (client, topics, work) = (kafka.client().clone(), topics(kafka.client()), work());
-    // The broker's first transaction takes seconds; this one's rows are not to wait for that.
+    // Warm up: the broker's first transaction takes seconds, which must not delay the rows under test.
     let warm_up = self::topics(&client);
     client.produce(&warm_up.input, &numbers(0..10)).expect("rows are written");
     Run::sql(work.path(), &copy(&client, &warm_up, BOUNDED, EXACTLY_ONCE)).done().success();
-    // Input that needs no broker.
+    // A source that does not need the broker.
     let sql = copy(&client, &topics, FOLLOW, &format!("{EXACTLY_ONCE}, 'sink.spool.max-size' = '8 mb'"));
     let generated = "CREATE TABLE source (n BIGINT, k AS CONCAT('key-', CAST(n % 50 AS STRING)))
         WITH ('connector' = 'datagen', 'fields.n.kind' = 'sequence', 'fields.n.start' = '0', 'fields.n.end' = '479999',
@@ -206,7 +208,7 @@ fn while_the_broker_is_away_checkpoints_go_on_until_the_spool_is_full() {
     let state = work.path().join("state");
     let before = newest_manifest(&state);
     running.until(|| newest_manifest(&state) > before + 5).expect("checkpoints go on");
-    // At 20 000 rows a second of 40 bytes it is full within eleven seconds; the source would end within 24.
+    // At 20 000 rows of 40 bytes per second the spool is full within eleven seconds; unblocked, the source would end within 24.
     wait::lasting(Duration::from_secs(25));
     assert!(!running.ended(), "it waits for the broker");
     kafka.start_again().expect("it comes back");
@@ -220,7 +222,7 @@ fn changes_of_a_key_come_as_its_last_row_or_as_a_tombstone() {
     let (client, topics, work) = (kafka.client(), topics(kafka.client()), work());
     let at = format!("'properties.bootstrap.servers' = '{}'", client.bootstrap());
     let Topics { input, output } = &topics;
-    // Keys come and go: a key is in the result while its count is not a multiple of seven.
+    // Keys appear and disappear: a key is in the result while its count is not a multiple of seven.
     let sql = format!(
         "SET 'execution.checkpointing.interval' = '50 ms';
          CREATE TABLE source (n BIGINT, k STRING) WITH ('connector' = 'kafka', {at}, 'topic' = '{input}',
@@ -232,7 +234,7 @@ fn changes_of_a_key_come_as_its_last_row_or_as_a_tombstone() {
     );
     let mut running =
         Run::sql(work.path(), &sql).args(&["-p", "2", "--state-dir", "state"]).start().expect("it starts");
-    // The newest count of each key that is there.
+    // The latest count of each key that is not deleted.
     let counts = || {
         let mut newest = BTreeMap::new();
         for record in client.read_all(output, Isolation::Committed).expect("it can be read") {
@@ -272,19 +274,19 @@ fn changes_of_a_key_come_as_its_last_row_or_as_a_tombstone() {
 }
 
 #[test]
-fn rows_that_wait_for_nothing_arrive_at_least_once() {
+fn at_least_once_rows_arrive_without_waiting_for_checkpoints() {
     let Some(kafka) = Kafka::shared("weaker guarantees of a Kafka sink") else { return };
     for guarantee in ["at-least-once", "none"] {
         let (client, topics, work) = (kafka.client(), topics(kafka.client()), work());
         client.produce(&topics.input, &numbers(0..5000)).expect("rows are written");
         let sql = copy(client, &topics, BOUNDED, &format!("'sink.delivery-guarantee' = '{guarantee}'"));
         Run::sql(work.path(), &sql).args(&["-p", "2"]).done().success();
-        // Nothing failed, so nothing came twice.
+        // Nothing failed, so there are no duplicates.
         assert_exact(client, &topics.output, 0..5000);
     }
 }
 
-/// Input that needs no broker.
+/// A source that does not need the broker.
 const FILES: &str = "CREATE TABLE source (n BIGINT, k STRING) WITH ('connector' = 'filesystem', 'path' = 'input',
     'format' = 'json', 'source.monitor-interval' = '20 ms');";
 
@@ -296,7 +298,7 @@ fn put(work: &Path, name: &str, rows: &[Row]) {
 }
 
 #[test]
-fn rows_that_wait_in_a_checkpoint_go_where_they_belong_when_the_table_is_changed() {
+fn spooled_rows_reach_their_original_target_after_table_change() {
     let Some(kafka) = Kafka::start("a Kafka sink that is changed", Options::default()) else { return };
     let (client, first, work) = (kafka.client().clone(), topics(kafka.client()), work());
     let second = topics(&client);
@@ -309,7 +311,7 @@ fn rows_that_wait_in_a_checkpoint_go_where_they_belong_when_the_table_is_changed
         let mut counter = client.counter(&topics.output, Isolation::Committed).expect("it can be read");
         move || counter.records() >= rows
     };
-    // Checkpoints complete with rows that Kafka does not take, until the job is killed.
+    // Completes checkpoints with rows that the frozen broker does not accept, then kills the job.
     let hold = |mut running: ef_tests::Running, name: &str, rows: std::ops::Range<i64>| {
         kafka.freeze();
         put(work.path(), name, &numbers(rows));
@@ -338,7 +340,7 @@ fn rows_that_wait_in_a_checkpoint_go_where_they_belong_when_the_table_is_changed
 }
 
 #[test]
-fn rows_appear_though_nobody_has_said_a_word_about_checkpoints() {
+fn rows_are_committed_with_default_checkpoint_settings() {
     let Some(kafka) = Kafka::shared("a Kafka sink without settings") else { return };
     let (client, topics, work) = (kafka.client(), topics(kafka.client()), work());
     client.produce(&topics.input, &numbers(0..1000)).expect("rows are written");
@@ -351,7 +353,7 @@ fn rows_appear_though_nobody_has_said_a_word_about_checkpoints() {
 }
 
 #[test]
-fn a_marker_that_kafka_has_forgotten_stops_the_job_until_somebody_decides() {
+fn expired_marker_stops_the_job_until_the_user_decides() {
     let Some(kafka) = Kafka::start("a lost marker", Options::default()) else { return };
     let (client, topics, work) = (kafka.client().clone(), topics(kafka.client()), work());
     let put = |name: &str, rows: &[Row]| put(work.path(), name, rows);
@@ -364,7 +366,7 @@ fn a_marker_that_kafka_has_forgotten_stops_the_job_until_somebody_decides() {
     let mut visible = client.counter(&topics.output, Isolation::Committed).expect("it can be read");
     let state = work.path().join("state");
     running.until(|| visible.records() >= 1000).expect("rows come");
-    // The checkpoint knows what is committed.
+    // Wait for a checkpoint that records what has been committed.
     let known = newest_manifest(&state);
     running.until(|| newest_manifest(&state) > known + 2).expect("checkpoints go on");
     kafka.freeze();
@@ -374,7 +376,7 @@ fn a_marker_that_kafka_has_forgotten_stops_the_job_until_somebody_decides() {
     running.signal(libc::SIGKILL);
     running.wait().expect("it has ended");
     kafka.thaw();
-    // A broker that has slept for long is none to its controller for a moment.
+    // Retry: after a long freeze, the controller briefly does not consider the broker alive.
     let deleted = wait::until(wait::PATIENCE, || {
         let groups = client.groups().unwrap_or_default();
         let markers: Vec<&String> = groups.iter().filter(|group| group.starts_with(&topics.output)).collect();
@@ -391,7 +393,7 @@ fn a_marker_that_kafka_has_forgotten_stops_the_job_until_somebody_decides() {
 }
 
 #[test]
-fn a_start_from_before_what_kafka_has_is_refused_unless_it_is_wanted() {
+fn restore_older_than_committed_output_is_refused_unless_allowed() {
     let Some(kafka) = Kafka::shared("a start from an old checkpoint") else { return };
     let (client, topics, work) = (kafka.client(), topics(kafka.client()), work());
     let run = |with: &str, args: &[&str]| {
@@ -411,12 +413,12 @@ fn a_start_from_before_what_kafka_has_is_refused_unless_it_is_wanted() {
     let old = old.to_str().expect("text");
     let failed = error(run("", &["--state-dir", "state", "--restore", old]).done());
     assert!(failed.contains("is older than the job's newest"), "{failed}");
-    // Of another job: only Kafka knows.
+    // Restore it as another job: only Kafka's markers show that the rows were already written.
     let failed = error(run("", &["--state-dir", "other", "--restore", old]).done());
     assert!(failed.contains("already and would be written again: start from a newer checkpoint"), "{failed}");
     assert_eq!(newest_manifest(&work.path().join("other")), 0, "what is refused leaves no checkpoint behind");
     assert_exact(client, &topics.output, 0..2000);
-    // And the job itself is none the worse for it.
+    // The refused restore has not harmed the original job.
     client.produce(&topics.input, &numbers(2000..3000)).expect("rows are written");
     let mut running = run("", &["--state-dir", "state"]).start().expect("efctl starts");
     running.until(|| visible.records() >= 3000).expect("rows come");
@@ -425,7 +427,7 @@ fn a_start_from_before_what_kafka_has_is_refused_unless_it_is_wanted() {
     assert_exact(client, &topics.output, 0..3000);
     let allowed = run(", 'sink.allow-output-rewind' = 'true'", &["--state-dir", "third", "--restore", old]);
     let mut running = allowed.start().expect("efctl starts");
-    // Two thousand of them for the second time.
+    // Two thousand of these rows are duplicates.
     running.until(|| visible.records() >= 5000).expect("rows come");
     running.signal(libc::SIGINT);
     running.wait().expect("it stops");
@@ -433,7 +435,7 @@ fn a_start_from_before_what_kafka_has_is_refused_unless_it_is_wanted() {
 }
 
 #[test]
-fn mistakes_with_a_sink_are_said_before_a_row_is_read() {
+fn sink_mistakes_are_reported_before_any_row_is_read() {
     let Some(kafka) = Kafka::shared("mistakes with a Kafka sink") else { return };
     let (client, topics, work) = (kafka.client(), topics(kafka.client()), work());
     client.produce(&topics.input, &numbers(0..10)).expect("rows are written");
@@ -449,7 +451,7 @@ fn mistakes_with_a_sink_are_said_before_a_row_is_read() {
     assert!(failed.contains("expected 'exactly-once', 'at-least-once' or 'none'"), "{failed}");
     let failed = run(&sql.replace("'key.format' = 'raw', ", ""));
     assert!(failed.contains("'key.format' is missing"), "{failed}");
-    // Half of the prefix is the part of this table only.
+    // Change the broker address only in the sink table's part of the SQL.
     let (head, tail) = sql.split_at(sql.find("CREATE TABLE result").expect("there"));
     let failed = run(&format!("{head}{}", tail.replace(client.bootstrap(), "127.0.0.1:1")));
     let nobody = format!("table \"result\": topic \"{}\": no broker of 127.0.0.1:1 answered", topics.output);
@@ -457,7 +459,7 @@ fn mistakes_with_a_sink_are_said_before_a_row_is_read() {
 }
 
 #[test]
-fn who_may_not_write_or_use_the_transactional_id_is_told_so() {
+fn missing_write_or_transactional_id_permission_is_reported() {
     let options = Options { users: vec![("writer", "t0p-secret")], ..Options::default() };
     let Some(kafka) = Kafka::start("rights of a Kafka sink", options) else { return };
     let (client, topics, work) = (kafka.client(), topics(kafka.client()), work());
@@ -472,7 +474,7 @@ fn who_may_not_write_or_use_the_transactional_id_is_told_so() {
     allow(Resource::Topic(&topics.output), Right::Describe);
     let names = |what: &str| {
         let mut last = String::new();
-        // A moment may pass until the broker minds a right.
+        // The broker may take a moment to enforce a permission.
         let said = wait::until(wait::PATIENCE, || {
             let done = run();
             last = done.stderr;
@@ -498,7 +500,7 @@ fn who_may_not_write_or_use_the_transactional_id_is_told_so() {
     assert_exact(client, &topics.output, 0..10);
 }
 
-/// As [`numbers`], with a kilobyte of text that no compression makes smaller.
+/// Like [`numbers`], with a kilobyte of incompressible text per row.
 fn random_rows(numbers: std::ops::Range<i64>) -> Vec<Row> {
     let mut chance = SmallRng::seed_from_u64(3);
     let mut text = || (0..1000).map(|_| chance.random_range(b'a'..=b'z') as char).collect::<String>();
@@ -510,7 +512,7 @@ fn random_rows(numbers: std::ops::Range<i64>) -> Vec<Row> {
     numbers.map(row).collect()
 }
 
-/// [`copy`] of rows with a text, all of one checkpoint.
+/// Like [`copy`], for rows with a text column that all fall into one checkpoint.
 fn copy_texts(client: &Client, topics: &Topics, with: &str) -> String {
     copy(client, topics, BOUNDED, &format!("'properties.compression.type' = 'none', {with}"))
         .replace("(n BIGINT, k STRING)", "(n BIGINT, k STRING, text STRING)")
@@ -519,7 +521,7 @@ fn copy_texts(client: &Client, topics: &Topics, with: &str) -> String {
 }
 
 #[test]
-fn an_epoch_that_the_link_does_not_carry_in_one_transactions_time_arrives_once() {
+fn epoch_slower_than_the_transaction_timeout_arrives_once() {
     let Some(kafka) = Kafka::start("a thin link to Kafka", Options::default()) else { return };
     let (client, topics, work) = (kafka.client(), topics(kafka.client()), work());
     client.produce(&topics.input, &random_rows(0..24_000)).expect("rows are written");
@@ -546,7 +548,7 @@ fn small_rows_arrive_in_a_topic_that_takes_no_large_batches() {
         found.sort();
         found.dedup();
         assert_eq!(found, (0..5000).collect::<Vec<_>>());
-        // One alone that is too large is told with its size.
+        // A single row that is too large is reported with its size.
         let large = sql.replace("SELECT n, k, text FROM", "SELECT n, k, REPEAT(text, 30) FROM");
         let failed = error(Run::sql(work.path(), &large).done());
         assert!(failed.contains("'max.message.bytes' does not allow a batch with a record of"), "{failed}");

@@ -1,5 +1,5 @@
-//! `'connector' = 'kafka'` as a source, against a real Apache Kafka: every record that is committed counts exactly
-//! once, through transactions, kill -9, rescaling and new partitions; and what is wrong is said in words.
+//! `'connector' = 'kafka'` as a source, against a real Apache Kafka: every committed record counts exactly once,
+//! despite transactions, kill -9, rescaling and new partitions; and errors have clear messages.
 
 use ef_tests::rows::directory;
 use ef_tests::servers::kafka::{Committed, Kafka, Options, Resource, Right, Row, unique};
@@ -14,7 +14,7 @@ fn numbers(numbers: std::ops::Range<i64>, partitions: i32) -> Vec<Row> {
         .collect()
 }
 
-/// Reads `topic` and writes it to files; `with`: more options of the source.
+/// SQL that copies `topic` to files. `with`: extra source options.
 fn copy(kafka: &Kafka, topic: &str, with: &str, select: &str) -> String {
     format!(
         "SET 'execution.checkpointing.interval' = '100 ms';
@@ -30,7 +30,7 @@ fn copy(kafka: &Kafka, topic: &str, with: &str, select: &str) -> String {
 const EARLIEST: &str = "'scan.startup.mode' = 'earliest-offset'";
 const BOUNDED: &str = "'scan.startup.mode' = 'earliest-offset', 'scan.bounded.mode' = 'latest-offset'";
 const ALL: &str = "SELECT n FROM source";
-/// Slowly enough to be cut in the middle.
+/// A query that is slow enough to be interrupted midway.
 const SLOW: &str = "SELECT n FROM source WHERE MD5(REPEAT(CAST(n AS STRING), 5000)) <> ''";
 
 fn work() -> TempDir {
@@ -73,7 +73,7 @@ fn a_bounded_source_reads_what_is_committed_and_ends_behind_aborted_records() {
     slot.flush().expect("at the broker");
     slot.abort().expect("aborts");
     kafka.client().produce_committed(&unique("other"), &topic, &numbers(3000..4000, 3)).expect("rows are written");
-    // The last thing in each partition is aborted.
+    // End each partition with aborted records.
     slot.begin().expect("begins");
     numbers(200_000..200_300, 3).iter().for_each(|row| slot.send(&topic, row).expect("sent"));
     slot.flush().expect("at the broker");
@@ -83,7 +83,7 @@ fn a_bounded_source_reads_what_is_committed_and_ends_behind_aborted_records() {
         Run::sql(work.path(), &copy(kafka, &topic, BOUNDED, ALL)).args(&["-p", parallelism]).done().success();
         assert_numbers(work.path(), 0..4000);
     }
-    // The last checkpoint has told the group where it ended: behind everything. Nobody has waited for the broker's answer.
+    // The last checkpoint has committed the end offsets to the group, but the job did not wait for the broker's response.
     let ends = kafka.client().ends(&topic, ef_tests::servers::kafka::Isolation::Raw).expect("ends are read");
     let is_end = |(partition, at): (&i32, &Committed)| (1301..=ends[*partition as usize]).contains(&at.offset);
     let told = || kafka.client().committed(&topic, &topic);
@@ -108,7 +108,7 @@ fn after_kill_and_rescale_every_record_counts_once_new_partitions_included() {
         kafka.client().produce(&topic, &rows).expect("rows are written");
     };
     for (round, parallelism) in ["2", "3", "1", "4"].into_iter().enumerate() {
-        // Whatever the rounds before have left, there is enough to be cut in the middle.
+        // Feed enough rows to interrupt the job midway, however much the earlier rounds have read.
         feed(25_000, 0..3);
         let before = written(work.path()).len();
         let mut running = Run::sql(work.path(), &sql)
@@ -132,7 +132,7 @@ fn after_kill_and_rescale_every_record_counts_once_new_partitions_included() {
 }
 
 #[test]
-fn pretty_json_tombstones_and_bad_records_are_what_they_are() {
+fn pretty_json_tombstones_and_bad_records_are_handled() {
     let Some(kafka) = Kafka::shared("odd records in Kafka") else { return };
     let topic = unique("odd");
     kafka.client().create_topic(&topic, 1, &[]).expect("a topic is made");
@@ -181,7 +181,7 @@ fn columns_of_a_key_come_in_the_order_of_key_fields() {
 }
 
 #[test]
-fn what_cannot_be_read_is_said_with_where_it_was_looked_for() {
+fn source_errors_name_the_topic_or_broker() {
     let Some(kafka) = Kafka::shared("mistakes with a Kafka source") else { return };
     let topic = unique("short");
     kafka.client().create_topic(&topic, 1, &[]).expect("a topic is made");
@@ -200,7 +200,7 @@ fn what_cannot_be_read_is_said_with_where_it_was_looked_for() {
         failed.contains(&format!("topic {topic} partition 0: offset 42 is out of range, it has 0 to 9")),
         "{failed}"
     );
-    // The job before has read nothing, and so it has committed nothing for the group of this topic.
+    // The previous job read nothing, so it committed no offsets for this topic's group.
     let failed = run(&topic, "'scan.bounded.mode' = 'latest-offset'");
     assert!(failed.contains("has committed no offset of topic"), "{failed}");
     let nowhere = copy(kafka, &topic, &format!("{BOUNDED}, 'properties.default.api.timeout.ms' = '2 s'"), ALL)
@@ -210,7 +210,7 @@ fn what_cannot_be_read_is_said_with_where_it_was_looked_for() {
 }
 
 #[test]
-fn who_may_not_read_or_has_the_wrong_password_is_told_so() {
+fn missing_read_permission_and_wrong_password_are_reported() {
     let options = Options { users: vec![("reader", "t0p-secret")], ..Options::default() };
     let Some(kafka) = Kafka::start("rights of a Kafka source", options) else { return };
     let topic = unique("guarded");
@@ -238,7 +238,7 @@ fn who_may_not_read_or_has_the_wrong_password_is_told_so() {
 }
 
 #[test]
-fn a_topic_that_was_made_again_is_read_anew_if_the_table_says_so() {
+fn recreated_topic_is_read_from_the_start_if_configured() {
     let Some(kafka) = Kafka::shared("a topic that is made again") else { return };
     let (topic, work) = (unique("again"), work());
     let make = |rows: std::ops::Range<i64>| {
@@ -254,7 +254,7 @@ fn a_topic_that_was_made_again_is_read_anew_if_the_table_says_so() {
     running.until(|| written(work.path()).len() == 1000).expect("rows come");
     running.signal(libc::SIGINT);
     running.wait().expect("it stops");
-    // More records than there were: the old offsets are there, too.
+    // Write more records than before, so that the old offsets are valid in the new topic too.
     kafka.client().delete_topic(&topic).expect("it is deleted");
     make(1000..4000);
     let failed = error(start("").done());
@@ -288,7 +288,7 @@ fn a_topic_that_is_made_again_while_it_is_read_is_read_from_its_beginning() {
 }
 
 #[test]
-fn a_broker_that_goes_away_is_waited_for() {
+fn source_waits_during_broker_outage() {
     let Some(mut kafka) = Kafka::start("a broker that goes away", Options::default()) else { return };
     let topic = unique("away");
     kafka.client().create_topic(&topic, 2, &[]).expect("a topic is made");
@@ -340,7 +340,7 @@ fn a_rule_whose_record_was_deleted_is_no_longer_in_force_also_after_a_restart() 
         printed.contains(&format!("+I[{n}, {id}]"))
     };
     let mut n = 0;
-    // Publishes readings until this rule finds one; its number.
+    // Publishes readings until the rule `id` matches one, and returns that reading's number.
     let mut found_by = |id: i32| loop {
         n += 1;
         kafka.client().produce(&readings, &[Row::new(format!("{{\"n\":{n}}}"))]).expect("rows are written");
@@ -352,7 +352,7 @@ fn a_rule_whose_record_was_deleted_is_no_longer_in_force_also_after_a_restart() 
     kafka.client().produce(&rules, &[rule(1)]).expect("rows are written");
     let running = start();
     found_by(1);
-    // The next rule comes behind the deletion, so it is in force from the same moment on or later.
+    // The next rule follows the deletion, so it takes effect at the same moment or later.
     let deleted = [Row::tombstone("{\"id\":1}"), rule(2)];
     kafka.client().produce(&rules, &deleted).expect("rows are written");
     found_by(2);

@@ -1,4 +1,4 @@
-//! Rows behind the watermark: the late table gets exactly those, they are counted, and they are in no window.
+//! Late rows: the late table receives exactly the rows behind the watermark, they are counted, and they are in no window.
 
 use ef_tests::Run;
 use ef_tests::events::{BASE_MS, Reading, readings, timestamp};
@@ -11,7 +11,7 @@ use std::path::Path;
 
 const ROWS: usize = 40_000;
 
-/// A stream out of order by less than the watermark's delay; from the middle on, every tenth row comes a minute late.
+/// A stream that is out of order by less than the watermark's delay. In its second half, every tenth row is a minute late.
 fn stream(seed: u64) -> (Vec<Reading>, Vec<bool>) {
     let mut all = readings(seed, ROWS, 7, 5, 2000);
     let late: Vec<bool> = (0..ROWS).map(|i| i > ROWS / 2 && i % 10 == 0).collect();
@@ -44,7 +44,7 @@ fn job(backend: &str, window: &str, late: &str) -> String {
     )
 }
 
-/// The windows of the rows that are not late. `starts`: of the windows that a row is in.
+/// The expected windows over the rows that are not late. `starts` returns the starts of the windows that contain a timestamp.
 fn expected(rows: &[Reading], late: &[bool], starts: &dyn Fn(i64) -> Vec<i64>) -> Vec<Row> {
     let mut windows: BTreeMap<(u32, i64), (u64, usize)> = BTreeMap::new();
     for (id, row) in rows.iter().enumerate().filter(|(id, _)| !late[*id]) {
@@ -128,8 +128,8 @@ fn late_rows_without_a_late_table_are_counted() {
     assert_eq!(by_operator[0]["rows"], count, "{what}");
 }
 
-/// With several subtasks their watermarks decide together, so which rows are late is theirs to say; but each row is
-/// either in its window or in the late table.
+/// With several subtasks, which rows are late depends on their combined watermark; but each row is either in its window
+/// or in the late table.
 #[test]
 fn each_row_is_in_its_window_or_in_the_late_table_at_any_parallelism() {
     let seed = seed();

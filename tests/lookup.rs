@@ -1,5 +1,5 @@
-//! Lookup joins of the real `efctl` with a real Redis and a web service: what they find, what they do when the other
-//! side is slow, wrong or away, and that no secret is shown.
+//! Lookup joins of the real `efctl` against a real Redis and a web service: their results, their behaviour when the
+//! server is slow, wrong or unreachable, and that no secret is printed.
 
 use ef_tests::Run;
 use ef_tests::servers::http::{Answer, Http};
@@ -13,13 +13,13 @@ use std::time::Duration;
 
 const PASSWORD: &str = "pa55-of-the-test";
 
-/// None, and it is said, where the machine has no Redis.
+/// Starts Redis. If it is not installed, reports that and returns None.
 #[track_caller]
 fn redis() -> Option<Redis> {
     Redis::start("lookups in Redis", Options { password: Some(PASSWORD), ..Options::default() })
 }
 
-/// Each is one command.
+/// Runs each of `commands` on the server.
 #[track_caller]
 fn tell(redis: &Redis, commands: &[&[&str]]) {
     for words in commands {
@@ -30,7 +30,7 @@ fn tell(redis: &Redis, commands: &[&[&str]]) {
 const ORDERS: &str = "CREATE TABLE orders (id INT, device_id INT, site STRING, proc_time AS PROCTIME())
   WITH ('connector' = 'filesystem', 'path' = 'orders.ndjson', 'format' = 'json');\n";
 
-/// Devices 1 to 4, twice round, and one that is NULL.
+/// A working directory with two orders for each of the devices 1 to 4, and one order whose device is NULL.
 fn work() -> tempfile::TempDir {
     let work = tempfile::tempdir().expect("a temporary directory");
     let mut rows = String::new();
@@ -55,7 +55,7 @@ fn run(work: &Path, sql: &str) -> Run {
     Run::sql(work, sql).env("EDGEFLOW_SECRET_REDIS_PASSWORD", PASSWORD)
 }
 
-/// By `id`.
+/// Runs the job and returns its rows, sorted by `id`.
 fn rows(run: Run) -> Vec<Value> {
     let done = run.done().success();
     let mut rows: Vec<Value> = objects(&done.stdout).into_iter().map(Value::Object).collect();
@@ -179,7 +179,7 @@ fn a_redis_that_fails_fails_the_job_with_the_key_and_without_the_password() {
     tell(&redis, &[&["SET", "device:3", "{\"room\": 5"]]);
     fails(run(work.path(), &sql), &[key]);
     tell(&redis, &[&["DEL", "device:3"], &["HSET", "device:3", "a", "b"]]);
-    // MGET has no answer for what is no string, which must not pass for a missing row.
+    // MGET returns nil for a key that is not a string, which must not be mistaken for a missing row.
     fails(run(work.path(), &sql), &[key, "is a hash, not a string"]);
     let hash = sql.replace(more, ", 'mode' = 'hash', 'lookup.max-retries' = '1'");
     tell(&redis, &[&["DEL", "device:3"], &["SET", "device:3", "text"]]);
@@ -190,10 +190,10 @@ fn a_redis_that_fails_fails_the_job_with_the_key_and_without_the_password() {
     fails(run(work.path(), &sql), &[key, "after 2 attempts"]);
 }
 
-/// What a path with its query is answered with, in turn; the last one for ever.
+/// The successive responses for each path and query string. The last response is repeated forever.
 type Answers = BTreeMap<&'static str, Vec<(u16, String)>>;
 
-/// What has no answer is not there; redirects lead to the second room.
+/// Starts a service with these responses. Other paths are not found, and redirects lead to `/rooms/2`.
 fn service(answers: Answers) -> Http {
     Http::start(move |before, request| {
         let turn = before.iter().filter(|other| other.target == request.target).count();
@@ -222,7 +222,7 @@ const JOIN: &str = "SELECT o.id, r.room, r.area FROM orders AS o
 #[test]
 fn rows_of_a_web_service_join_the_stream() {
     let answers = Answers::from([
-        // A proxy on the way has changed it.
+        // Status 203 means that a proxy has modified the response.
         ("/rooms/1", vec![(203, "{\n  \"room\": \"kitchen\",\n  \"area\": 12.5\n}\n".into())]),
         ("/rooms/2", vec![(503, "busy".into()), (202, "soon".into()), (200, r#"{"room":"attic"}"#.into())]),
         ("/rooms/3", vec![(200, r#"[{"room":"a","area":1},{"room":"b","area":2}]"#.into())]),
@@ -264,7 +264,7 @@ fn a_row_that_is_missing_is_asked_for_again() {
     );
     let join = "SELECT o.id, d.room FROM orders AS o JOIN devices FOR SYSTEM_TIME AS OF o.proc_time AS d ON o.device_id = d.id WHERE o.id < 1;";
     std::thread::scope(|scope| {
-        // Only a lookup that asks again sees the row.
+        // Only a lookup that retries sees the row.
         scope.spawn(|| {
             let stats = || format!("{:?}", redis.ask(&["INFO", "commandstats"]).expect("it answers"));
             assert!(until(Duration::from_secs(60), || stats().contains("cmdstat_mget")), "nobody has asked");
@@ -275,7 +275,7 @@ fn a_row_that_is_missing_is_asked_for_again() {
 }
 
 #[test]
-fn keys_are_encoded_and_those_without_a_place_are_parameters() {
+fn keys_are_encoded_and_those_without_placeholder_become_parameters() {
     let answers = Answers::from([
         ("/d/a%2Fb?device_id=1", vec![(200, r#"{"room":"one"}"#.into())]),
         ("/q?lang=en&device_id=1&site=a%2Fb", vec![(200, r#"{"room":"two"}"#.into())]),

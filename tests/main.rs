@@ -1,4 +1,4 @@
-//! EdgeFlow's promises, one file each.
+//! EdgeFlow's end-to-end tests, one file per guarantee.
 
 #![expect(clippy::disallowed_methods, reason = "tests wait for processes and draw their seeds")]
 

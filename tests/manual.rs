@@ -1,5 +1,5 @@
-//! The manual holds: its SQL is planned, and run where files are all that it reads; its commands run as they stand; functions
-//! give what their examples say; links lead somewhere. What an example needs that a test does not have is listed in [`NEEDS`].
+//! Checks the manual: its SQL is planned, and run if it reads only files; its commands run as written; functions return
+//! what their examples show; links resolve. Examples that need something that a test lacks are listed in [`NEEDS`].
 
 mod pages;
 
@@ -48,10 +48,10 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("docs/upgrade.md", "", "a service, which a test of its own has"),
 ];
 
-/// Pages for people who change EdgeFlow.
+/// Pages for contributors, which are not checked.
 const LEFT_OUT: [&str; 3] = ["docs/architecture.md", "docs/contributing.md", "docs/measurements.md"];
 
-/// Commands that start servers at fixed ports: they get a network of their own.
+/// Commands that start servers on fixed ports. They run in their own network namespace.
 const SERVERS: [&str; 2] = ["efctl serve", "export PATH"];
 
 /// Tables that an example reads and another page declares: the page, how the example begins, the tables.
@@ -68,12 +68,12 @@ const GIVEN: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// What only tables that are written have: other examples are read.
+/// Fragments that identify an example's table as a sink. Tables of other examples are used as sources.
 const WRITTEN: [&str; 4] = ["'connector' = 'http'", "'connector' = 'redis'", "'topic' = 'alerts'", "/{"];
 
 const SQL: [&str; 4] = ["CREATE", "INSERT", "SELECT", "SET"];
 
-/// The directory of a user who reads the manual: a clone, with the programs built.
+/// Creates the working directory of a user who follows the manual: a clone with the binaries built.
 fn clone() -> tempfile::TempDir {
     let work = tempfile::tempdir().expect("a temporary directory");
     let link = |from: &Path, to: &str| std::os::unix::fs::symlink(from, work.path().join(to)).expect("writable");
@@ -85,7 +85,7 @@ fn clone() -> tempfile::TempDir {
     work
 }
 
-/// A program as the user starts it: with what was built on the PATH, and without what the tests' own environment says.
+/// A command as the user would run it: with the built binaries on the PATH, and without the tests' own environment variables.
 fn command(program: &str, work: &Path) -> Command {
     let mut command = Command::new(program);
     let path = format!("{}:{}", work.join("target/release").display(), ef_tests::process::search_path());
@@ -96,12 +96,12 @@ fn command(program: &str, work: &Path) -> Command {
     command
 }
 
-/// What went wrong, for the list at the end.
+/// Describes a failed command, for the list of failures at the end.
 fn failure(output: &Output) -> Option<String> {
     (!output.status.success()).then(|| format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr)))
 }
 
-/// `efctl explain` or `run` of this text.
+/// Runs `efctl explain` or `efctl run` on this SQL, and returns the failure, if any.
 fn sql(verb: &str, text: &str, work: &Path) -> Option<String> {
     std::fs::write(work.join("example.sql"), text).expect("writable");
     let out = format!("out={}", work.join("out").display());
@@ -110,7 +110,7 @@ fn sql(verb: &str, text: &str, work: &Path) -> Option<String> {
     failure(&efctl.output().expect("efctl starts"))
 }
 
-/// The name behind `CREATE TABLE`, if the statement is one.
+/// The table name, if the statement is a `CREATE TABLE`.
 fn table(statement: &str) -> Option<&str> {
     statement.trim_start().strip_prefix("CREATE TABLE ")?.split([' ', '\n']).next()
 }
@@ -124,14 +124,14 @@ fn is_query(statement: &str) -> bool {
     ["INSERT", "SELECT"].iter().any(|word| statement.trim_start().starts_with(word))
 }
 
-/// The example behind the tables that the page has declared so far.
+/// Prepends the tables that the page has declared so far to the example.
 fn with_tables(declared: &BTreeMap<String, String>, text: &str) -> String {
     let own: Vec<&str> = statements(text).into_iter().filter_map(table).collect();
     let before = declared.iter().filter(|(name, _)| !own.contains(&name.as_str())).map(|(_, text)| text.as_str());
     before.chain([text]).collect()
 }
 
-/// Runs a query whose rows the page shows, in any order.
+/// Runs a query, and returns a failure if its rows differ from those that the page shows, ignoring order.
 fn other_rows(query: &str, shown: &str, work: &Path) -> Option<String> {
     let printed = ef_tests::Run::sql(work, query).done();
     let sorted = |text: &str| {
@@ -142,7 +142,7 @@ fn other_rows(query: &str, shown: &str, work: &Path) -> Option<String> {
     (sorted(&printed.stdout) != sorted(shown)).then(|| format!("the query prints {}{}", printed.stdout, printed.stderr))
 }
 
-/// Plans the example. One without a query has its tables read or written.
+/// Plans the example. If it has no query, one is added that reads or writes its tables.
 fn planned(declared: &BTreeMap<String, String>, text: &str, work: &Path) -> Option<String> {
     let whole = with_tables(declared, text);
     if statements(text).into_iter().any(is_query) {
@@ -161,16 +161,16 @@ fn planned(declared: &BTreeMap<String, String>, text: &str, work: &Path) -> Opti
     })
 }
 
-/// Reads files of this directory alone, and ends.
+/// Whether the example reads only local files and terminates.
 fn runs_here(text: &str) -> bool {
     let mut connectors = text.split("'connector' = '").skip(1).filter_map(|rest| rest.split('\'').next());
     statements(text).into_iter().any(is_query) && connectors.all(|connector| connector == "filesystem")
 }
 
-/// What the last commands have printed: a row that stands in the page as an example is compared with it.
+/// The file with the output of the last commands. Example rows in the page are compared with it.
 const PRINTED: &str = "printed";
 
-/// The commands of an example, one after the other until one fails. Servers end with it.
+/// Runs the commands of an example in order until one fails. Servers that it starts are stopped at its end.
 fn shell(text: &str, work: &Path) -> Option<String> {
     let serves = SERVERS.iter().any(|start| text.starts_with(start));
     if serves && !is_root() {
@@ -181,7 +181,7 @@ fn shell(text: &str, work: &Path) -> Option<String> {
         String::from("set -e\ntrap 'status=$?; set +e; kill $(jobs -p) 2>/dev/null; wait; exit $status' EXIT\n");
     for line in text.lines() {
         if serves && !line.ends_with('&') && script.ends_with("&\n") {
-            // A user waits for the line `ready`.
+            // Wait for the server, as a user would wait for its `ready` line.
             script += "until efctl get workers >/dev/null 2>&1; do sleep 0.1; done\n";
         }
         writeln!(script, "{line}").expect("a string");
@@ -203,7 +203,7 @@ fn shell(text: &str, work: &Path) -> Option<String> {
     failure(&output)
 }
 
-/// What the first example of a page prints, with `server` in the place of the address that it has.
+/// Runs the first example of a page with `address` replaced by `server`, and returns its output.
 pub fn printed(page: &str, address: &str, server: &str) -> String {
     let page = pages().into_iter().find(|found| found.name == page).expect("it is there");
     let example = &page.examples()[0];
@@ -213,7 +213,7 @@ pub fn printed(page: &str, address: &str, server: &str) -> String {
     std::fs::read_to_string(work.path().join(PRINTED)).expect("it has run")
 }
 
-/// Examples that are not run. Those that begin with a prompt show what a command prints.
+/// Whether the example is skipped. Examples that begin with a prompt only show a command's output.
 fn needs(page: &Page, text: &str) -> bool {
     let listed = |(name, start, _): &&(&str, &str, &str)| *name == page.name && text.starts_with(start);
     text.starts_with("$ ") || NEEDS.iter().any(|need| listed(&need))
@@ -234,7 +234,7 @@ fn examples_of_the_manual_run_as_they_stand() {
         std::fs::write(path, text).expect("writable");
     }
     for page in pages().iter().filter(|page| !LEFT_OUT.contains(&page.name.as_str())) {
-        // The query of the example before, with the tables that the page has declared for it.
+        // `query` is the previous example's query, with the tables that the page has declared for it.
         let (mut declared, mut query) = (BTreeMap::<String, String>::new(), None::<String>);
         for example in page.examples().iter().filter(|example| !needs(page, &example.text)) {
             let text = &example.text;
@@ -265,7 +265,7 @@ fn examples_of_the_manual_run_as_they_stand() {
     assert!(wrong.is_empty(), "mend the example, or list what it needs in tests/manual.rs:\n{wrong}");
 }
 
-/// The machine that the page about upgrades is about, with a service `edgeflow`, a job `hot`, and directories that only it sees.
+/// Simulates the machine of the upgrade page: a service `edgeflow`, a job `hot`, and private directories.
 const MACHINE: &str = r#"
 set -e
 ip link set lo up
@@ -292,7 +292,7 @@ until [ -n "$(ls kept 2>/dev/null)" ]; do sleep 0.1; done
 "#;
 
 #[test]
-fn upgrade_backup_and_restore_go_as_the_page_says() {
+fn upgrade_backup_and_restore_work_as_documented() {
     if !is_root() {
         return missing("the steps of an upgrade", "a machine of their own needs root");
     }
@@ -308,10 +308,10 @@ fn upgrade_backup_and_restore_go_as_the_page_says() {
     written(&work.join("kept"));
 }
 
-/// Messages of the operating system and of libraries, which the page quotes, too.
+/// Messages of the operating system and of libraries that the page also quotes.
 const OF_OTHERS: [&str; 3] = ["Address already in use", "Connection refused", "No space left on device"];
 
-/// All source text below these folders, with strings that go on in the next line put together.
+/// All source code in these folders, with string literals that continue on the next line joined.
 fn sources() -> String {
     let packages =
         ["client", "coordinator", "proto", "proto/store", "proto/tls", "worker", "worker/columns", "worker/connectors"];
@@ -330,7 +330,7 @@ fn sources() -> String {
     text.split("\\\n").map(str::trim_start).collect()
 }
 
-/// The options of a command, each with all its names, and its own commands.
+/// Parses a command's `--help`: its options, each with all its names, and its subcommands.
 fn help(words: &[String], work: &Path) -> (Vec<Vec<String>>, Vec<String>) {
     let output = command(&words[0], work).args(&words[1..]).arg("--help").output().expect("it starts");
     assert_eq!(failure(&output), None);
@@ -346,7 +346,7 @@ fn help(words: &[String], work: &Path) -> (Vec<Vec<String>>, Vec<String>) {
     (options.filter(|names| !names.iter().any(|name| name == "--help" || name == "--version")).collect(), commands)
 }
 
-/// Whether the text has this word, and not only a longer one.
+/// Whether `text` contains `word` as a whole word.
 fn has(text: &str, word: &str) -> bool {
     text.match_indices(word).any(|(at, _)| {
         let goes_on = text[at + word.len()..].starts_with(|c: char| c.is_alphanumeric() || c == '-');
@@ -355,7 +355,7 @@ fn has(text: &str, word: &str) -> bool {
 }
 
 #[test]
-fn manual_names_each_option_of_the_programs() {
+fn manual_names_each_option_of_the_binaries() {
     let (work, pages) = (clone(), pages());
     let all: String = pages.iter().map(|page| page.text.as_str()).collect();
     let page = |name: &str| pages.iter().find(|page| page.name == name).expect("it is there").text.as_str();
@@ -391,7 +391,8 @@ fn described(option: &Value) -> (String, String) {
     (option["name"].as_str().expect("a name").to_string(), default)
 }
 
-/// Whether a page means this default. One that has several, or is described in words, says more.
+/// Whether the default that a page documents agrees with `default`. A page that lists several, or describes it in
+/// words, may add more.
 fn agrees(default: &str, said: &str) -> bool {
     match default {
         "" => !said.starts_with('`') || said.starts_with("`SET "),
@@ -408,7 +409,7 @@ fn tables_of_options_have_the_options_and_defaults_of_connectors_and_formats() {
     let all: Value = serde_json::from_slice(&output.stdout).expect("JSON");
     let list =
         |value: &Value| -> Vec<(String, String)> { value.as_array().expect("a list").iter().map(described).collect() };
-    // What is described, and the pages that do it: those that its row in the list links to.
+    // Each group of options, with the pages that must document it: those that its row in the list links to.
     let mut topics = vec![
         (list(&all["every_table"]), vec!["docs/connectors.md".to_string(), "docs/edge.md".into()]),
         (list(&all["every_lookup"]), vec!["docs/lookup.md".into()]),
@@ -422,7 +423,7 @@ fn tables_of_options_have_the_options_and_defaults_of_connectors_and_formats() {
             let links = row.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
             let links = links.map(|file| if file.is_empty() { page.into() } else { format!("docs/{file}") });
             let mut options = list(&about["options"]);
-            // It has options of `json`, and its row says so.
+            // `changelog-json` has the options of `json`, as its row in the list states.
             options.iter_mut().for_each(|(name, _)| *name = name.replace("changelog-json.", "json."));
             topics.push((options, links.collect()));
         }
@@ -447,7 +448,7 @@ fn tables_of_options_have_the_options_and_defaults_of_connectors_and_formats() {
     for (options, names) in &topics {
         let of_topic: Vec<&Page> = pages.iter().filter(|page| names.contains(&page.name)).collect();
         for (name, default) in options {
-            // An option without a default may be explained in the text alone.
+            // An option without a default may be explained in prose rather than in a table.
             let is_there = of_topic.iter().any(|page| {
                 page.options().iter().any(|(known, _)| known == name) || default.is_empty() && page.text.contains(name)
             });
@@ -460,7 +461,7 @@ fn tables_of_options_have_the_options_and_defaults_of_connectors_and_formats() {
 }
 
 #[test]
-fn troubleshooting_quotes_messages_that_there_are() {
+fn troubleshooting_quotes_only_existing_messages() {
     let page = pages().into_iter().find(|page| page.name == "docs/troubleshooting.md").expect("it is there");
     let sources = sources();
     let quoted = page
@@ -468,14 +469,14 @@ fn troubleshooting_quotes_messages_that_there_are() {
         .lines()
         .filter(|line| line.starts_with(['#', '|']))
         .flat_map(|line| line.split('"').skip(1).step_by(2));
-    // What stands between values: numbers, and names in brackets of their own.
+    // Compare only the fixed parts of a message, between its numbers and quoted names.
     let parts = quoted.flat_map(|message| message.split(|c: char| c.is_ascii_digit() || matches!(c, '…' | '`' | ';')));
     let parts = parts.map(str::trim).filter(|part| part.len() > 8 && !OF_OTHERS.contains(part));
     let unknown: Vec<&str> = parts.filter(|part| !sources.contains(part)).collect();
     assert!(unknown.is_empty(), "no program says {unknown:#?}");
 }
 
-/// A value as the page shows it.
+/// Formats a value as the page shows it.
 fn shown(value: &Value) -> String {
     match value {
         Value::Null => "NULL".into(),
@@ -486,7 +487,7 @@ fn shown(value: &Value) -> String {
 }
 
 #[test]
-fn functions_give_what_the_manual_says() {
+fn function_examples_return_documented_values() {
     let page = pages().into_iter().find(|page| page.name == "docs/sql-functions.md").expect("the page of functions");
     let rows = "(VALUES (3, 'b'), (1, 'a'), (3, 'c')) AS t (x, s)";
     assert!(page.text.contains(rows), "over which the aggregates are");

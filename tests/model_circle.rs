@@ -1,5 +1,5 @@
-//! The circle of a model: rows come from sites, it learns above, its versions go down, and labels that come days later judge
-//! them.
+//! The life cycle of a model: sites send rows, the cloud trains the model and rolls its versions out to the sites, and
+//! labels that arrive days later evaluate them.
 
 use ef_tests::cluster::{Cluster, Options, Who};
 use ef_tests::ctl::Ctl;
@@ -20,12 +20,12 @@ use std::time::Duration;
 const DAY_MS: i64 = 86_400_000;
 const MACHINES: usize = 40;
 
-/// So many milliseconds after the start of 1980, as milliseconds since 1970.
+/// Converts milliseconds since the start of 1980 to milliseconds since 1970.
 fn timestamp(ms: i64) -> i64 {
     3652 * DAY_MS + ms
 }
 
-/// A prediction is judged by the failures of its machine within seven days. `at`: options of the tables that are read.
+/// SQL that evaluates each prediction against its machine's failures in the next seven days. `at`: options of the source tables.
 fn judged(at: &str, model: &str, below: &Path) -> String {
     let table = |name: &str, columns: &str| {
         format!(
@@ -50,13 +50,13 @@ fn judged(at: &str, model: &str, below: &Path) -> String {
         )
 }
 
-/// Machines that report every eight days. A hot one mostly fails within a week; now and then a cold one does.
+/// Simulated machines that report every eight days. A hot machine usually fails within a week, a cold one occasionally.
 struct Plant {
     name: String,
     directory: PathBuf,
     chance: SmallRng,
     round: i64,
-    /// Whether each reading so far was hot, and whether its machine failed in time.
+    /// For each reading so far: whether it was hot, and whether its machine failed within the week.
     truth: Vec<(bool, bool)>,
 }
 
@@ -76,13 +76,13 @@ impl Plant {
 
     fn feed(&mut self) {
         let at = self.round * 8 * DAY_MS;
-        // This machine has no readings, and moves the time of the failures.
+        // This machine has no readings; its row only advances the watermark of the failures.
         let (mut readings, mut failures) = (vec![], vec![json!({"machine": self.name, "ms": timestamp(at)})]);
         for machine in (0..MACHINES).map(|number| format!("{}-{number}", self.name)) {
             let is_hot = self.chance.random_bool(0.2);
             let heat = self.chance.random_range(0.0..10.0) + if is_hot { 90.0 } else { 50.0 };
             let fails = self.chance.random_bool(if is_hot { 0.9 } else { 0.02 });
-            // The last moment of the horizon, the first one after it, or any within it.
+            // The failure is at the last moment of the horizon, the first moment after it, or a random time within it.
             let after = [7 * DAY_MS, 7 * DAY_MS + 1, self.chance.random_range(0..7 * DAY_MS)]
                 [self.chance.random_range(0..9).min(2)];
             readings.push(json!({"machine": machine, "heat": heat, "ms": timestamp(at)}));
@@ -109,14 +109,14 @@ fn register(ctl: &Ctl, file: &[u8]) {
     ctl.efctl(&["model", "register", "failure", "m.onnx"]).success();
 }
 
-/// The value of a model's figure for a version and a guard.
+/// The value of a model metric for a version and a guard.
 fn figure(http: &str, name: &str, version: u32, guard: &str) -> Option<f64> {
     let sample = format!("edgeflow_model_{name}{{model=\"failure\",version=\"{version}\",guard=\"{guard}\"}} ");
     web::page(http, "/metrics").ok()?.body.lines().find_map(|line| line.strip_prefix(&sample)?.parse().ok())
 }
 
 #[test]
-fn late_labels_are_counted_as_by_hand_also_after_kills() {
+fn delayed_labels_match_recomputation_despite_kills() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let (mut cluster, mut plant) =
         (Cluster::start(work.path(), Options::patient(2)), Plant::new("a", work.path(), seed()));
@@ -132,7 +132,7 @@ fn late_labels_are_counted_as_by_hand_also_after_kills() {
         cluster.restart(who);
         cluster.await_ready(who);
     }
-    // These rows close all horizons, and their own stay open.
+    // These rows close all earlier horizons; their own horizons stay open.
     let end = |machine| vec![json!({"machine": machine, "heat": 50, "ms": timestamp(1000 * DAY_MS)})];
     plant.write(end("one"), end("another"));
     let count = |is_it: fn(&&(bool, bool)) -> bool| plant.truth.iter().filter(is_it).count() as f64;
@@ -151,7 +151,7 @@ struct Circle {
 }
 
 impl Circle {
-    /// Feeds all sites until the description of the model at the cloud, or at a site, is as wanted.
+    /// Feeds all sites until the model's description, at the cloud or at `site`, satisfies `is_it`.
     #[track_caller]
     fn until(&mut self, what: &str, site: Option<usize>, is_it: impl Fn(&Value) -> bool) -> Value {
         let (ctl, mut last) = (site.map_or(&self.fleet.cloud.ctl, |site| &self.fleet.sites[site].place.ctl), None);
@@ -183,7 +183,7 @@ fn sites_with(model: &Value, version: u64, candidate: u64) -> Vec<&str> {
 }
 
 #[test]
-fn model_is_learned_above_three_sites_rolled_out_judged_and_taken_back() {
+fn model_is_trained_in_cloud_rolled_out_evaluated_and_rolled_back() {
     let fleet = Fleet::start(seed(), &["a", "b", "c"]);
     let plants =
         (0..).zip(&fleet.sites).map(|(at, site)| Plant::new(&site.name, site.place.ctl.directory(), seed() ^ at));
@@ -199,7 +199,7 @@ fn model_is_learned_above_three_sites_rolled_out_judged_and_taken_back() {
     circle.fleet.cloud.ctl.submit("circle", &sql, &[]);
     circle.until("learned above", None, |model| sites_with(model, 1, 0) == ["a", "b", "c"]);
 
-    // A version that always alerts is taken back by the labels of two sites, while the third is away.
+    // A version that always alerts is rolled back based on the labels of two sites, while the third is offline.
     circle.fleet.sites[2].link.cut();
     register(&circle.fleet.cloud.ctl, &onnx::logistic(&[0.0], 9.0));
     circle.roll_out("2", &["--steps", "50%,100%", "--every", "1h"]);
@@ -208,7 +208,8 @@ fn model_is_learned_above_three_sites_rolled_out_judged_and_taken_back() {
     assert!(model["change"]["message"].as_str().is_some_and(|text| text.contains("guard `false_alerts`")), "{model}");
     assert!(figure(&circle.fleet.cloud.http(), "false_alerts_total", 2, "false_alerts") > Some(10.0));
 
-    // A good one passes in waves. The site that is away starts again with what it has, and follows when it is back.
+    // A good version is rolled out in steps. The offline site restarts with its current version, and catches up when it
+    // reconnects.
     circle.fleet.sites[2].place.restart();
     register(&circle.fleet.cloud.ctl, &onnx::logistic(&[1.0], -75.0));
     let quick =
@@ -220,7 +221,7 @@ fn model_is_learned_above_three_sites_rolled_out_judged_and_taken_back() {
     circle.fleet.sites[2].link.heal();
     circle.until("everywhere", None, |model| sites_with(model, 3, 0) == ["a", "b", "c"]);
 
-    // A site that loses its link during a rollout stops it by its own counts, and the cloud learns of that.
+    // A site that loses its link during a rollout stops the rollout based on its own counts, and reports that to the cloud later.
     circle.roll_out("2", &["--steps", "50%", "--sites", "site=c", "--every", "1h"]);
     let describe = || circle.fleet.cloud.ctl.json(&["model", "describe", "failure"]);
     assert!(wait::until(PATIENCE, || sites_with(&describe(), 3, 2) == ["c"]), "{}", describe());

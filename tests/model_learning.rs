@@ -1,5 +1,5 @@
-//! `ML_LEARN` and the measures of models give the results of River and scikit-learn, and what is published is what was learned.
-//! `benches/models/reference.py` compares with these libraries row by row.
+//! `ML_LEARN` and the model metrics match the results of River and scikit-learn, and the published model is the trained
+//! one. `benches/models/reference.py` compares with these libraries row by row.
 
 use ef_tests::table::{Object, objects};
 use ef_tests::{Run, onnx, shared};
@@ -24,7 +24,7 @@ fn rows(work: &Path, sql: &str) -> Vec<Object> {
     objects(&Run::sql(work, sql).args(&["-p", "1", "--registry", "registry"]).done().success().stdout)
 }
 
-/// The columns of the last row, which an aggregate has made of all rows.
+/// Runs the query and returns these columns of its last row, which is the aggregate over all rows.
 fn last<const N: usize>(work: &Path, sql: &str, columns: [&str; N]) -> [f64; N] {
     let row = rows(work, sql).pop().expect("a row");
     columns.map(|column| row[column].as_f64().unwrap_or_else(|| panic!("{column} of {row:?}")))
@@ -73,7 +73,7 @@ fn trees_that_were_fitted_to_four_fifths_find_the_failures_of_the_rest() {
     assert_eq!(last(work.path(), &sql, ["a"]), [accuracy]);
 }
 
-/// Rows `n` from 0 to 2999 with `x` from 0 to 99, one a second.
+/// A table with `n` from 0 to 2999 and `x` from 0 to 99, one row per second of event time.
 const COUNTED: &str = "CREATE TABLE t (n BIGINT, x AS CAST(MOD(n * 37, 100) AS DOUBLE), ts AS TO_TIMESTAMP_LTZ(n, 0), WATERMARK FOR ts AS ts)
   WITH ('connector' = 'datagen', 'rows-per-second' = '1000000', 'fields.n.kind' = 'sequence', 'fields.n.start' = '0', 'fields.n.end' = '2999');";
 
@@ -141,7 +141,7 @@ fn registered_file_is_compared_with_its_profile_and_its_parent() {
 }
 
 #[test]
-fn learner_that_is_killed_publishes_each_version_once_and_ends_as_one_that_was_not() {
+fn killed_learner_publishes_each_version_once_and_matches_uninterrupted_run() {
     let sql = COUNTED.replace("'1000000'", "'1500'")
         + "SET 'execution.checkpointing.interval' = '50 ms';
            CREATE MODEL m INPUT (x DOUBLE) OUTPUT (said DOUBLE) WITH (
@@ -154,7 +154,7 @@ fn learner_that_is_killed_publishes_each_version_once_and_ends_as_one_that_was_n
         let count = || std::fs::read_dir(&folder).map_or(0, Iterator::count);
         for _ in 0..kills {
             let (before, mut running) = (count(), run().start().expect("it starts"));
-            // The job may have read all its rows.
+            // Ignore errors: the job may have finished already.
             let _ = running.until(|| count() > before);
             running.signal(libc::SIGKILL);
             running.wait().expect("it ends");

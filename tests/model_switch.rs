@@ -1,4 +1,4 @@
-//! Versions of a model change at barriers, whatever is killed meanwhile: the rows between two checkpoints have one assignment,
+//! Model versions switch only at barriers, even when processes are killed: the rows between two checkpoints have one assignment,
 //! each row has the score of the version that it names, and no row is published twice.
 //!
 //! `EDGEFLOW_KILLS` sets the number of kills.
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 const VERSIONS: u64 = 6;
 
-/// One subtask writes the rows of all eight, and starts a file at each barrier.
+/// SQL in which one sink subtask writes the rows of all eight scoring subtasks, and starts a new file at each barrier.
 fn job(directory: &Path) -> String {
     format!(
         "SET 'execution.checkpointing.interval' = '300 ms';
@@ -43,7 +43,7 @@ fn register(ctl: &Ctl, file: &[u8]) {
     ctl.efctl(&["model", "register", "m", "m.onnx"]).success();
 }
 
-/// Version v says 1000 v + x.
+/// Starts the cluster and the job. Version v of the model predicts 1000 v + x.
 fn start(directory: &Path, options: Options) -> (Cluster, String) {
     let cluster = Cluster::start(directory, options);
     (1..=VERSIONS).for_each(|version| register(&cluster, &onnx::linear(&[1.0], 1000.0 * version as f32)));
@@ -60,7 +60,7 @@ fn workers(flags: &[&str]) -> Options {
     options
 }
 
-/// The number of switches in what was published, or the broken promise.
+/// Checks the published output. Returns the number of version switches, or the violated guarantee.
 fn check(directory: &Path) -> Result<usize, String> {
     let (mut seen, mut assignments) = (BTreeSet::new(), BTreeMap::new());
     for file in std::fs::read_dir(directory.join("scores")).expect("the job has written").flatten() {
@@ -90,7 +90,7 @@ fn check(directory: &Path) -> Result<usize, String> {
     Ok(assignments.windows(2).filter(|pair| pair[0] != pair[1]).count())
 }
 
-/// Asks for some change. The registry may refuse it, as a second rollout.
+/// Requests a random change of the model. The registry may reject it, for example a second concurrent rollout.
 fn change(ctl: &Ctl, chance: &mut SmallRng) {
     let version = chance.random_range(1..=VERSIONS).to_string();
     let rollout = ["rollout", "m", &version, "--steps", "shadow,30%,100%", "--every", "1ms", "--min-rows", "200"];
@@ -103,13 +103,13 @@ fn change(ctl: &Ctl, chance: &mut SmallRng) {
 }
 
 #[test]
-fn kills_during_switches_and_rollouts_keep_the_promise() {
+fn versions_switch_at_barriers_despite_kills_during_rollouts() {
     let kills: usize = std::env::var("EDGEFLOW_KILLS").map_or(8, |text| text.parse().expect("a number"));
     let (work, mut chance) = (tempfile::tempdir().expect("a temporary directory"), SmallRng::seed_from_u64(seed()));
     let (mut cluster, id) = start(work.path(), workers(&[]));
     for _ in 0..kills {
         change(&cluster, &mut chance);
-        // A switch takes some tens of milliseconds, and a rollout makes three more within a second.
+        // A switch takes some tens of milliseconds, and a rollout causes three more within a second.
         wait::nap(Duration::from_secs_f64(0.6 * chance.random::<f64>().powi(4)));
         let who = [Who::Coordinator, Who::Worker(0), Who::Worker(1)][chance.random_range(0..3)];
         cluster.kill(who);
@@ -128,7 +128,7 @@ fn kills_during_switches_and_rollouts_keep_the_promise() {
 }
 
 #[test]
-fn workers_that_switch_at_once_are_found() {
+fn workers_that_switch_before_the_barrier_are_caught() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let (cluster, id) = start(work.path(), workers(&["--test-switch-at-once"]));
     let is_found = |version: u64| {
@@ -145,7 +145,7 @@ fn files_that_cannot_be_loaded_are_refused_and_the_job_scores_on() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let (mut cluster, id) = start(work.path(), workers(&[]));
     let good = onnx::linear(&[1.0], 0.0);
-    // Terabytes for one row.
+    // This model would allocate terabytes for one row.
     let greedy =
         Graph::default().integers("shape", &[100_000, 100_000, 100, 1]).node("Expand", &["x", "shape"], "y").file(1);
     for (file, says) in [(&b"no model"[..], "ONNX"), (&good[..good.len() / 2], "ONNX"), (&greedy, "m.onnx")] {
@@ -159,7 +159,7 @@ fn files_that_cannot_be_loaded_are_refused_and_the_job_scores_on() {
         let done = cluster.efctl(&["model", how, "m", &wide, "--wait=60s"]);
         assert!(done.code == Some(1) && done.stderr.contains("does not fit the graph's inputs"), "{done:?}");
     }
-    // A job that has never run starts as soon as the champion is one that it can load.
+    // A job that has never run starts as soon as the champion is a version that it can load.
     let other = job(work.path()).replace("/scores'", "/others'");
     let (rows, restarts) = (cluster.job(&id).expect("it runs")["rows_in"].clone(), |id: &str| {
         cluster.job(id).map(|it| it["restarts"].clone())

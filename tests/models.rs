@@ -1,4 +1,4 @@
-//! `ML_PREDICT` gives what onnxruntime recorded for the same model and rows, within 1e-5.
+//! `ML_PREDICT` matches the recorded output of onnxruntime for the same model and rows, within 1e-5.
 
 use ef_tests::rows::{csv, ndjson};
 use ef_tests::{Run, shared};

@@ -1,5 +1,5 @@
-//! The `mqtt` connector against a real Mosquitto: nothing that was acknowledged is lost, whatever is killed or cut, and
-//! with a key nothing is read twice.
+//! The `mqtt` connector against a real Mosquitto: no acknowledged message is lost despite kills and link cuts, and with
+//! a key no message is read twice.
 
 mod odd;
 pub mod publisher;
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-/// Its sessions survive when it is stopped. None, and it is said, where the machine has no Mosquitto.
+/// Starts a broker whose sessions survive a restart. If Mosquitto is not installed, reports that and returns None.
 #[track_caller]
 pub fn start_broker(options: Options) -> Option<Mosquitto> {
     Mosquitto::start("MQTT jobs", Options { stores_at_end_only: true, ..options })
@@ -29,7 +29,7 @@ pub fn url(broker: &Mosquitto) -> String {
     format!("mqtt://127.0.0.1:{}", broker.port())
 }
 
-/// Waits until `count` have subscribed since the broker's last start.
+/// Waits until the broker has confirmed `count` subscriptions since its last start.
 pub fn subscribed(broker: &Mosquitto, count: usize) -> bool {
     wait::until(PATIENCE, || broker.said().matches("Sending SUBACK").count() >= count)
 }
@@ -49,7 +49,7 @@ fn start(work: &Path, sql: &str, args: &[&str]) -> Running {
     Run::sql(work, sql).args(&["--state-dir", "state"]).args(args).start().expect("efctl starts")
 }
 
-/// How often each id is in the output.
+/// Counts how often each id occurs in the output.
 pub fn ids(work: &Path) -> BTreeMap<u64, usize> {
     let mut ids = BTreeMap::new();
     for line in directory(&work.join("kept")).lines() {
@@ -67,16 +67,16 @@ fn errors(work: &Path) -> String {
     std::fs::read_to_string(work.join(".stderr")).unwrap_or_default()
 }
 
-/// Unless EDGEFLOW_CHAOS_FAULTS says otherwise.
+/// Number of faults unless EDGEFLOW_CHAOS_FAULTS is set.
 const FAULTS: u64 = 12;
 const PER_SECOND: u64 = 10_000;
-/// More than come between two faults.
+/// An upper bound on the messages published between two faults.
 const PER_FAULT: u64 = PER_SECOND;
 
 #[test]
 fn nothing_acknowledged_is_lost_or_read_twice_whatever_is_killed_or_cut() {
-    // Mosquitto writes down every two seconds what it has. What it took since then a kill -9 makes it forget, subscriptions
-    // included; a device whose connection broke sends that again.
+    // Mosquitto persists its state every two seconds. A kill -9 loses what it accepted since then, including
+    // subscriptions; a device whose connection broke sends those messages again.
     let options = Options {
         stores_at_end_only: true,
         lines: ["autosave_interval 1", "autosave_on_changes false"].map(String::from).to_vec(),
@@ -144,7 +144,7 @@ fn nothing_acknowledged_is_lost_or_read_twice_whatever_is_killed_or_cut() {
 }
 
 #[test]
-fn broker_that_is_away_at_the_start_is_waited_for() {
+fn job_waits_for_broker_that_is_down_at_start() {
     let Some(mut broker) = start_broker(Options::default()) else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     broker.stop().expect("it ends");
@@ -234,7 +234,7 @@ fn what_a_sink_writes_is_taken_by_the_broker_before_the_job_ends() {
 }
 
 #[test]
-fn broker_behind_tls_is_believed_by_its_certificate_only() {
+fn tls_broker_is_trusted_only_by_its_certificate() {
     let Some(broker) = start_broker(Options { tls: Tls::OfServer, ..Options::default() }) else { return };
     let url = format!("mqtts://127.0.0.1:{}", broker.tls_port());
     let work = tempfile::tempdir().expect("a temporary directory");

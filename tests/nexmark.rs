@@ -1,5 +1,5 @@
-//! The auction queries give their rows: at parallelism 1 and 4, on memory and on RocksDB. On recorded data where it
-//! is there, on our own generator's with a naive recomputation everywhere.
+//! The Nexmark queries return the expected rows at parallelism 1 and 4, in memory and on RocksDB: on recorded data if
+//! available, and always on generated data, compared with a naive recomputation.
 
 use ef_tests::events::{Event, auction, auction_ndjson, timestamp};
 use ef_tests::rows::{Row, assert_same, csv, directory, ndjson};
@@ -34,7 +34,7 @@ fn recorded_queries_give_their_rows_over_kills() {
         let run = || Run::sql(work.path(), &sql).args(&["-p", parallelism, "--state-dir", &state]);
         for _ in 0..3 {
             let after = Duration::from_millis(chance.random_range(50..500));
-            // Killed unless it has ended by then.
+            // The job is killed unless it has finished by then.
             run().start().and_then(|running| running.wait_at_most(after)).expect("efctl runs");
         }
         run().done().success();
@@ -218,7 +218,7 @@ fn changelog_folds_to_the_totals_of_each_key() {
         for row in ndjson(&done.stdout, &columns) {
             let value = |i: usize| row[i].parse::<i64>().expect("a number");
             let (key, value) = (value(1), (value(2), value(3)));
-            // Each step of the changelog must fit what came before it.
+            // Each change must be consistent with the earlier ones.
             match row[0].as_str() {
                 "+I" => assert_eq!(rows.insert(key, value), None, "+I of a key that is there: {row:?}"),
                 "+U" => assert_eq!(rows.insert(key, value), None, "+U without -U: {row:?}"),
@@ -232,17 +232,17 @@ fn changelog_folds_to_the_totals_of_each_key() {
 
 #[test]
 fn folder_of_the_checkout_is_never_written_to() {
-    // The tests above run in temporary directories; a path that leaks would show here.
+    // The other tests run in temporary directories; a leaked relative path would create this folder.
     assert!(!Path::new(env!("CARGO_MANIFEST_DIR")).join("out").exists());
 }
 
-/// The benchmark's q13.
+/// Nexmark query q13.
 #[test]
 fn bids_meet_the_rows_of_a_file_without_a_key() {
     let events = auction(14, 20_000);
     let work = tempfile::tempdir().expect("a temporary directory");
     std::fs::write(work.path().join("events.ndjson"), auction_ndjson(&events)).expect("writable");
-    // Auctions whose number ends with 7 have two rows, and those with 8 none.
+    // Auctions whose id ends in 7 have two rows in the side input, and those ending in 8 have none.
     let side = (0..100).filter(|key| key % 10 != 8).flat_map(|key| {
         let rows = if key % 10 == 7 { vec!["a", "b"] } else { vec!["a"] };
         rows.into_iter().map(move |value| (key, value))

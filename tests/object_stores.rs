@@ -1,5 +1,5 @@
-//! Checkpoints in S3: a killed job goes on from them; nothing unreachable is left behind; an outage costs checkpoints
-//! and no rows; what is not safe or not reachable is refused at the start, without telling the secret.
+//! Checkpoints in S3: a killed job resumes from them; no unreferenced objects are left; an outage fails checkpoints but
+//! loses no rows; an unsafe or unreachable store is refused at the start, without printing the secret.
 
 use ef_tests::events::{readings, readings_ndjson};
 use ef_tests::proxy::{Direction, Line, Proxy};
@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// A few seconds of rows at the speed that is given, the same ones at every speed.
+/// A job that reads a few seconds of rows at the rate `speed`. The rows do not depend on the rate.
 const JOB: &str = "
 SET 'execution.checkpointing.interval' = '200 ms';
 SET 'execution.checkpointing.tolerable-failed-checkpoints' = '100000';
@@ -29,7 +29,7 @@ WITH ('connector' = 'filesystem', 'path' = '${out}', 'format' = 'json');
 INSERT INTO result SELECT device, window_start, COUNT(*), SUM(`value`)
 FROM TABLE(TUMBLE(TABLE sensor, DESCRIPTOR(ts), INTERVAL '1' SECOND)) GROUP BY device, window_start, window_end;";
 
-/// A job that follows a directory until it is stopped.
+/// A job that monitors a directory until it is stopped.
 const FOLLOW: &str = "
 SET 'execution.checkpointing.interval' = '200 ms';
 SET 'state.store.retry-timeout' = '10 s';
@@ -39,7 +39,7 @@ CREATE TABLE result (device_id STRING, ts TIMESTAMP(3))
 WITH ('connector' = 'filesystem', 'path' = 'out', 'format' = 'json');
 INSERT INTO result SELECT device_id, ts FROM sensor;";
 
-/// Counts each name of a day that does not end: the state holds them all.
+/// Counts names in a one-day window that never closes, so that the state holds all names.
 const NAMES: &str = "
 SET 'execution.checkpointing.interval' = '200 ms';
 SET 'state.store.request-timeout' = '2 s';
@@ -85,7 +85,7 @@ fn undisturbed(work: &Path) -> Vec<String> {
     expected
 }
 
-/// The objects below this prefix that no retained manifest names, but for what is never deleted.
+/// The objects under this prefix that no retained manifest references, except those that are never deleted.
 fn unreachable(server: &Server, prefix: &str) -> Vec<String> {
     let below: Vec<String> = server.objects().into_iter().filter(|key| key.starts_with(prefix)).collect();
     let manifests: Vec<Vec<u8>> = below
@@ -98,7 +98,7 @@ fn unreachable(server: &Server, prefix: &str) -> Vec<String> {
     below
         .into_iter()
         .filter(|key| {
-            // `<prefix>/jobs/<job>/<path>`; a manifest names files by their path.
+            // A key is `<prefix>/jobs/<job>/<path>`; a manifest references files by `<path>`.
             let path = key[prefix.len()..].splitn(3, '/').nth(2).unwrap_or(key);
             let kept = path.starts_with("incarnations/")
                 || path.starts_with("finished/")
@@ -110,7 +110,7 @@ fn unreachable(server: &Server, prefix: &str) -> Vec<String> {
 }
 
 #[test]
-fn killed_job_goes_on_from_s3_and_leaves_only_reachable_objects() {
+fn killed_job_resumes_from_s3_and_leaves_only_referenced_objects() {
     let seed = seed();
     let mut rng = SmallRng::seed_from_u64(seed);
     let work = tempfile::tempdir().expect("a temporary directory");
@@ -144,7 +144,7 @@ fn killed_job_goes_on_from_s3_and_leaves_only_reachable_objects() {
 }
 
 #[test]
-fn state_that_takes_longer_than_a_request_may_arrives_over_a_slow_link_and_comes_back() {
+fn state_slower_than_request_timeout_is_uploaded_and_restored() {
     let seed = seed();
     let mut rng = SmallRng::seed_from_u64(seed);
     let work = tempfile::tempdir().expect("a temporary directory");
@@ -168,7 +168,7 @@ fn state_that_takes_longer_than_a_request_may_arrives_over_a_slow_link_and_comes
         for _ in 0..2 {
             let before = newest();
             let mut running = by(&server, proxy.address(), work, &sql, backend).start().expect("efctl starts");
-            // The second one begins with the whole state.
+            // The second run starts by restoring the whole state.
             running.until(|| newest() > before && state() > 3 << 20).expect("a checkpoint of all names comes");
             running.signal(libc::SIGINT);
             let done = running.wait().expect("it stops");
@@ -209,7 +209,7 @@ fn second_process_takes_the_job_over_and_the_first_leaves() {
     let newest = |server: &Server| server.objects().into_iter().rfind(|key| key.ends_with("/manifest"));
     let mut first = at(&server, work, FOLLOW, "edge").start().expect("efctl starts");
     first.until(|| newest(&server).is_some()).expect("a checkpoint comes");
-    // Same state, same input and output, another directory for what it prints.
+    // The second process has the same state, input and output, but its own directory for standard output.
     let second = work.join("second");
     std::fs::create_dir(&second).expect("writable");
     for name in ["sensor", "out"] {
@@ -237,7 +237,7 @@ fn server_that_ignores_conditions_is_refused() {
 }
 
 #[test]
-fn wrong_access_is_told_in_one_line_without_the_secret() {
+fn wrong_credentials_are_reported_in_one_line_without_the_secret() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let mut server = Server::start();
     let sql = ONE_ROW;
@@ -246,7 +246,7 @@ fn wrong_access_is_told_in_one_line_without_the_secret() {
     let elsewhere = format!("SET 'state.store.endpoint' = 'http://minio.example:9000';{sql}");
     let url = format!("s3://{BUCKET}/edge");
     let with_user = format!("s3://{SECRET_KEY}@{BUCKET}/edge");
-    // Each in its own directory: the SQL of a run lies there until it is started.
+    // Each run needs its own directory: its SQL file must stay there until it starts.
     let folder = |name: &str| {
         let folder = work.path().join(name);
         std::fs::create_dir(&folder).expect("writable");
@@ -302,7 +302,7 @@ fn checkpoint_in_s3_is_restored_by_its_url() {
     let manifest = objects.iter().find(|key| key.ends_with("/manifest")).expect("a checkpoint");
     let first = sorted(&work.join("out"));
     assert!(!first.is_empty());
-    // Into another prefix, and into a directory: nothing is left to do, and the state comes along.
+    // Restore into another prefix, and into a directory: no input is left, and the state is copied.
     let url = format!("s3://{BUCKET}/{manifest}");
     at(&server, work, JOB, "new").args(&define).args(&["out=out", "--restore", &url]).done().success();
     let sql = format!("{}{JOB}", server.options());

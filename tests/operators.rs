@@ -1,5 +1,5 @@
-//! Each operator with state goes on from savepoints at other parallelisms, and after kill -9, with the results of one run over
-//! the whole input.
+//! Each stateful operator resumes from savepoints at other parallelisms, and after kill -9, with the same results as
+//! one run over the whole input.
 
 use ef_tests::Run;
 use ef_tests::cluster::{Options, Who};
@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-/// Output, whether its rows are updated, its columns, and what makes them. Rows of equal times and keys come from one file, so
-/// that each query has one right result.
+/// For each query: output table, whether it updates rows, its columns, and the SQL. Rows with equal times and keys come
+/// from one file, so that each query has exactly one correct result.
 const QUERIES: [(&str, bool, &str, &str); 24] = [
     (
         "over_time",
@@ -176,7 +176,7 @@ const QUERIES: [(&str, bool, &str, &str); 24] = [
     (OWN, true, "p INT, spread DOUBLE", "SELECT `partition`, spread(amount) FROM input GROUP BY `partition`"),
 ];
 
-/// The query that needs a module with a function.
+/// The query that needs a module with a user-defined function.
 const OWN: &str = "own";
 
 const VIEWS: &str = "
@@ -213,7 +213,7 @@ fn statements(directory: &Path, module: Option<&Path>) -> String {
     sql
 }
 
-/// The rows that are there in the end, and how often.
+/// Materializes the output: the final rows, each with its count.
 fn table(path: &Path) -> BTreeMap<String, i64> {
     let mut rows = BTreeMap::new();
     for mut row in objects(&directory(path)) {
@@ -226,7 +226,7 @@ fn table(path: &Path) -> BTreeMap<String, i64> {
     rows
 }
 
-/// As Flink 2.3 gives it.
+/// The expected rows are those of Flink 2.3.
 #[test]
 fn over_by_a_value_is_updated_by_later_rows() {
     let work = tempfile::tempdir().expect("a temporary directory");
@@ -261,7 +261,7 @@ fn over_by_a_value_is_updated_by_later_rows() {
 }
 
 #[test]
-fn operators_go_on_from_savepoints_at_other_parallelisms() {
+fn operators_resume_from_savepoints_at_other_parallelisms() {
     let seed = seed();
     let project = tempfile::tempdir().expect("a temporary directory");
     let module = of_c(project.path());

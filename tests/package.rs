@@ -1,5 +1,5 @@
-//! The packages that `make package` makes, of programs that only look like ours: what is in them, what they need, and what a
-//! Debian machine does when it installs, upgrades, removes and purges one.
+//! The packages that `make package` builds, here from stub binaries: their contents, their dependencies, and what
+//! happens when Debian installs, upgrades, removes and purges one.
 
 use ef_tests::missing::missing;
 use std::fs;
@@ -11,7 +11,7 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the repository")
 }
 
-/// What a command prints.
+/// Runs a command and returns its output.
 #[track_caller]
 fn said(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
@@ -24,7 +24,8 @@ fn lacks(program: &str) -> bool {
     !Command::new("sh").args(["-c", "command -v $0 >/dev/null", program]).status().is_ok_and(|status| status.success())
 }
 
-/// The Debian package, unpacked with its scripts in `DEBIAN`. None, and it is said, where the machine cannot make one.
+/// Builds the Debian package and unpacks it, with its scripts in `DEBIAN`. If the machine cannot build it, reports that
+/// and returns None.
 fn unpacked(work: &Path) -> Option<PathBuf> {
     if let Some(program) = ["dpkg-deb", "dpkg-shlibdeps"].into_iter().find(|program| lacks(program)) {
         missing("the Debian package", &format!("{program} is missing: apt-get install dpkg-dev"));
@@ -52,7 +53,7 @@ fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// Runs a script of the package as dpkg does, on a machine below `machine`; the commands that it has called.
+/// Runs a maintainer script as dpkg does, on a fake root at `machine`, and returns the commands that it called.
 fn script(unpacked: &Path, machine: &Path, name: &str, arguments: &[&str]) -> Vec<String> {
     let (bin, log) = (machine.join("bin"), machine.join("called"));
     fs::create_dir_all(machine.join("run/systemd/system")).expect("ours");

@@ -1,5 +1,5 @@
-//! The web page in Chromium, against real clusters. The scenes are in `coordinator/ui/tests`; with `EDGEFLOW_SCREENSHOTS=DIR`
-//! they leave a picture of each view.
+//! The web UI in Chromium, against real clusters. The scenes are in `coordinator/ui/tests`; with
+//! `EDGEFLOW_SCREENSHOTS=DIR` they save a screenshot of each view.
 
 use ef_tests::Run;
 use ef_tests::cluster::{Cluster, Options, Who};
@@ -13,7 +13,7 @@ use ef_tests::wait::{self, PATIENCE};
 use ef_tests::web::page;
 use serde_json::json;
 
-/// Markup that would run a script, as a name.
+/// A name with markup that would run a script if it were not escaped.
 const MARKUP: &str = "<img src=x onerror=alert(1)>";
 
 fn nothing_asked(what: &str) {

@@ -1,5 +1,5 @@
-//! A cluster on hosts of its own (network namespaces): whatever the network between them does, every row counts once and
-//! the job goes on when it is healed.
+//! A cluster on separate hosts (network namespaces): despite any network fault, every row counts once and the job
+//! resumes when the network is healed.
 
 use ef_tests::cluster::{Options, Who};
 use ef_tests::following::Following;
@@ -9,7 +9,7 @@ use ef_tests::seed::seed;
 use ef_tests::wait::{self, PATIENCE};
 use std::time::Duration;
 
-/// Hosts by what runs on them.
+/// Host indexes, named after the process on each host.
 const COORDINATOR: usize = 0;
 const W1: usize = 1;
 const W2: usize = 2;
@@ -30,7 +30,7 @@ fn net(what: &str) -> Option<Net> {
 fn job_survives_every_kind_of_broken_network() {
     let Some(net) = net("a cluster over a broken network") else { return };
     let seed = seed();
-    // Over both workers: two slots each, four subtasks.
+    // Four subtasks span both workers, which have two slots each.
     let mut following = Following::start(seed, options(&net), 4);
     following.feed(4);
     type Break = fn(&Net);
@@ -46,11 +46,11 @@ fn job_survives_every_kind_of_broken_network() {
         println!("EDGEFLOW_SEED={seed}: {what}");
         break_it(&net);
         following.feeder.feed(4);
-        // Longer than the heartbeat timeout: by then it is known, or will be noticed after the healing only.
+        // Longer than the heartbeat timeout: by then the fault is detected, or it will be only after healing.
         wait::lasting(Duration::from_secs(4));
         net.heal_all();
         following.feed(4);
-        // Rows may have come before the last connection was given up.
+        // Wait again: the rows may have arrived before the last broken connection timed out.
         following.cluster.wait_state(&following.id, "RUNNING", wait::PATIENCE);
         following.feed(4);
     }
@@ -58,7 +58,7 @@ fn job_survives_every_kind_of_broken_network() {
 }
 
 #[test]
-fn job_moves_away_from_a_worker_that_the_coordinator_cannot_reach() {
+fn job_fails_over_from_worker_that_coordinator_cannot_reach() {
     let Some(net) = net("a job that moves away from a lost host") else { return };
     let seed = seed();
     let mut following = Following::start(seed, options(&net), 2);
@@ -66,7 +66,7 @@ fn job_moves_away_from_a_worker_that_the_coordinator_cannot_reach() {
     let placed = following.placement();
     let runs = |id: &str| placed.iter().any(|(_, workers)| workers.iter().any(|worker| worker == id));
     let (lost, lost_id, other_id) = if runs("w1") { (W1, "w1", "w2") } else { (W2, "w2", "w1") };
-    // It still reaches the other worker, the files, everything but the coordinator.
+    // The worker still reaches the other worker and the files, but not the coordinator.
     net.cut(lost, COORDINATOR);
     following.feed(4);
     let placed = following.placement();
@@ -74,7 +74,7 @@ fn job_moves_away_from_a_worker_that_the_coordinator_cannot_reach() {
     let listed = following.cluster.workers_listed().expect("the coordinator answers");
     assert!(listed.iter().any(|row| row["id"] == lost_id && row["state"] == "LOST"), "{listed:?}");
     net.heal_all();
-    // Back, and what it ran is cancelled: it is not in use any more.
+    // The worker reconnects, and its old tasks are cancelled, so its slots are free.
     assert!(wait::until(PATIENCE, || {
         let workers = following.cluster.workers_listed().unwrap_or_default();
         workers.iter().any(|row| row["id"] == lost_id && row["state"] == "READY" && row["tasks"] == 0)

@@ -1,5 +1,5 @@
-//! Tables in a real PostgreSQL: each row is there once, whatever is killed; values come back as they went; rows that are
-//! committed late are read, too.
+//! The PostgreSQL connector against a real server: each row is stored once despite kills; values round-trip unchanged;
+//! rows that are committed late are also read.
 
 use crate::example;
 use ef_tests::missing::{is_root, missing};
@@ -15,7 +15,7 @@ use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// A table of EdgeFlow on one of the server. `more` are its options besides these.
+/// DDL of an EdgeFlow table for the server's table `name`, with the extra options `more`.
 fn table(postgres: &Postgres, name: &str, columns: &str, more: &str) -> String {
     let url = postgres.url();
     format!(
@@ -37,7 +37,7 @@ fn rows_and_changes_are_there_once_after_kills_of_the_job_and_of_its_connections
     let Some(postgres) = Postgres::shared("tables in PostgreSQL") else { return };
     let (seed, work) = (seed(), tempfile::tempdir().expect("a temporary directory"));
     let (mut rng, work) = (SmallRng::seed_from_u64(seed), work.path());
-    // So many a second: the job lasts as long on every machine.
+    // The source is rate-limited, so that the job takes the same time on every machine.
     const ROWS: u32 = 30_000;
     let device = |id: u32| id % (1 + id % 40);
     postgres.ask(
@@ -45,7 +45,7 @@ fn rows_and_changes_are_there_once_after_kills_of_the_job_and_of_its_connections
          CREATE TABLE counts (device int PRIMARY KEY, n bigint, last int);
          CREATE TABLE sizes (n bigint PRIMARY KEY, devices bigint)",
     );
-    // The second table is written again after a kill, by its key; the third loses rows all the time.
+    // The second table is upserted again by key after a kill; the third has rows deleted all the time.
     let once = ", 'sink.delivery-guarantee' = 'exactly-once'";
     let few = ", 'sink.buffer-flush.max-rows' = '50'";
     let sql = format!(
@@ -71,7 +71,7 @@ fn rows_and_changes_are_there_once_after_kills_of_the_job_and_of_its_connections
     let mut running = begin(2);
     let written = || postgres.ask("SELECT count(*) FROM readings");
     while programs + connections < KILLS && !running.ended() {
-        // Both hit what is under way. The program goes on with another parallelism.
+        // Both faults hit writes in flight. The job then resumes with another parallelism.
         let before = written();
         running.until(|| written() != before).expect("it writes");
         postgres.hang_up(4, 200).expect("it answers");
@@ -102,7 +102,7 @@ fn rows_and_changes_are_there_once_after_kills_of_the_job_and_of_its_connections
     assert_eq!(postgres.ask("SELECT * FROM sizes ORDER BY 1"), lines(expected), "EDGEFLOW_SEED={seed}");
 }
 
-/// The sink is in a task that reads from other tasks, and gets about 330 MiB of compressed rows.
+/// The sink runs in a task that reads from other tasks, and receives about 330 MiB of compressed rows.
 #[test]
 fn job_waits_for_a_server_that_stalls_while_more_rows_come_than_a_sink_may_hold() {
     const ROWS: u32 = 650_000;
@@ -193,7 +193,7 @@ fn values_of_all_types_come_back_as_they_went() {
            aa int[], ax bytea[], r jsonb, m jsonb, ar jsonb);
          CREATE TABLE other (id int)",
     );
-    // What ends a value, a line or a statement somewhere; the ends of ranges; NULL, beside texts that look like it.
+    // Covers delimiters of values, lines and statements; the limits of ranges; and NULL beside strings that look like it.
     let rows = [
         r#"{"id":1,"b":true,"i1":-128,"i2":32767,"i8":-9223372036854775808,"f4":1.5e-40,"f8":5e-324,"n":-9999999999999999999999999999.9999999999,"s":"\\.\n\\N\t'; DROP TABLE other; --\r\"\\","x":"AP8nXA==","d":"0001-01-01","t":"23:59:59.999","ts":"9999-12-31 23:59:59.999999","tz":"1969-12-31 23:59:59.999Z","a":["NULL",null,"","{\"a\\\",b}","\n"],"aa":[[1,2],[3,null]],"ax":["AP8=",null],"r":{"a":1,"b c":"\"}'"},"m":{"":null,"\"k\\":0.1},"ar":[{"a":1},null]}"#,
         r#"{"id":2,"b":false,"i1":127,"i2":-32768,"i8":9223372036854775807,"f4":"NaN","f8":"-Infinity","n":0.0000000001,"s":"","x":"","d":"9999-12-31","t":"00:00:00","ts":"0001-01-01 00:00:00","tz":"2026-10-25 01:30:00.001Z","a":[],"aa":[],"ax":[],"r":{"a":null,"b c":"🐘"},"m":{},"ar":[]}"#,
@@ -223,7 +223,7 @@ fn values_of_all_types_come_back_as_they_went() {
 }
 
 #[test]
-fn what_does_not_fit_is_told_with_table_column_and_value() {
+fn value_that_does_not_fit_is_reported_with_table_and_column() {
     let Some(postgres) = Postgres::shared("errors of PostgreSQL") else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     postgres.ask(
@@ -287,7 +287,7 @@ fn rows_that_are_committed_late_are_read_and_none_twice() {
     let begin = || Run::sql(work, &sql).args(&["--state-dir", "state", "-p", "2"]).start().expect("efctl starts");
     let mut running = begin();
     std::thread::scope(|scope| {
-        // Each has its numbers long before it commits, while others commit larger ones.
+        // Each transaction draws its ids long before it commits, while others commit larger ids.
         for _ in 0..3 {
             scope.spawn(|| {
                 for _ in 0..5 {

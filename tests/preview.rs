@@ -1,5 +1,5 @@
-//! A preview shows the first rows of a text, and changes nothing outside: it writes no table, and takes no message away from
-//! the job that reads the same table.
+//! A preview shows the first rows of a query and has no side effects: it writes no table, and consumes no messages of a
+//! job that reads the same table.
 
 use crate::mqtt::{start_broker, subscribed, url};
 use ef_tests::cluster::{Cluster, Options};
@@ -25,7 +25,7 @@ fn preview(cluster: &Cluster, sql: &str) -> String {
     started.json()["job"].as_str().expect("an id").to_string()
 }
 
-/// Column `n` of the first `count` rows that the job's last operator gets.
+/// Column `n` of the first `count` rows that the job's last operator receives.
 #[track_caller]
 fn first_rows(cluster: &Cluster, job: &str, count: usize) -> Vec<u64> {
     let graph = get(cluster, &format!("jobs/{job}/graph"));

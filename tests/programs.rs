@@ -1,5 +1,5 @@
-//! A job as a program of its own: it gives the rows of `efctl run` without efctl and without its files, takes its variables at
-//! the start, counts each row once whatever ends it, and hands its state to its next version.
+//! A job as a standalone binary: it produces the same rows as `efctl run` without `efctl` or its source files, accepts
+//! variables at startup, counts each row once despite crashes, and passes its state to its next version.
 
 use ef_tests::disk::Disk;
 use ef_tests::fleet::jobs::{assert_same, await_rows, sorted};
@@ -51,7 +51,7 @@ fn variables_of_table_options_get_their_values_at_the_start_and_all_others_at_th
 }
 
 #[test]
-fn a_program_has_its_model_inside_also_when_efctl_is_its_runtime() {
+fn standalone_binary_embeds_its_model_also_with_efctl_as_runtime() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
     let demo = Path::new(env!("CARGO_MANIFEST_DIR")).join("../client/demo");
@@ -74,10 +74,10 @@ fn a_program_has_its_model_inside_also_when_efctl_is_its_runtime() {
 }
 
 #[test]
-fn efctl_build_says_what_a_runtime_lacks_and_what_has_it() {
+fn efctl_build_names_missing_feature_and_runtime_that_has_it() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
-    // Only the line of a runtime is read.
+    // A stub is enough: `efctl build` reads only the runtime's identification line.
     let line = format!("\\0EdgeFlow runtime: {} {} mqtt ", env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
     fs::write(work.join("lean.c"), format!("const char line[] = \"{line}\"; int main() {{}}")).expect("writable");
     assert!(Command::new("cc").args(["-o", "lean", "lean.c"]).current_dir(work).status().expect("cc runs").success());
@@ -145,12 +145,12 @@ fn every_row_counts_once_over_kills_power_cuts_and_a_full_disk() {
     for fault in 0..FAULTS * 3 / 2 {
         let before = published();
         let mut running = start("rate=2000").start().expect("it starts");
-        // Most faults meet a job that runs; the others meet its start.
+        // Most faults hit a running job; the others hit it during startup.
         running.until(|| fault % 5 == 0 || published() > before + 1).expect("it publishes");
         moment();
         assert!(!running.ended(), "EDGEFLOW_SEED={seed}: {:?}", running.wait());
         match fault % 6 {
-            // A power cut: the disk is as it was at one moment.
+            // Simulate a power cut: restore the disk to its contents at one moment.
             2 if before > 0 => {
                 running.signal(libc::SIGSTOP);
                 running.until_stopped().expect("it stops");
@@ -192,7 +192,7 @@ fn version(columns: &str, select: &str) -> String {
 }
 
 #[test]
-fn a_new_version_goes_on_with_open_windows_or_says_what_it_would_lose() {
+fn new_version_keeps_open_windows_or_reports_state_loss() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
     fs::create_dir(work.join("in")).expect("writable");
@@ -217,7 +217,7 @@ fn a_new_version_goes_on_with_open_windows_or_says_what_it_would_lose() {
     let done = start().done();
     assert!(done.code == Some(1) && done.stderr.contains("--allow-non-restored-state"), "{done:?}");
 
-    // The count goes on, the sum and the condition begin now.
+    // The count keeps its state; the new sum and filter apply from now on.
     let select = format!("k, SUM(v), COUNT(*) {} WHERE v < 100", windows("HOUR"));
     build(work, &version("k STRING, total INT, n BIGINT", &select), &[]);
     read(start(), "a,4,2026-03-14 06:02:00\na,100,2026-03-14 06:03:00\n");

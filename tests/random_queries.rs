@@ -1,4 +1,4 @@
-//! Queries made by chance give what DuckDB gives: joins, groups, sets, subqueries, first rows and OVER, in each other.
+//! Random queries return the same rows as DuckDB: nested joins, aggregations, set operations, subqueries, Top-N and OVER.
 
 use ef_tests::missing::missing;
 use ef_tests::queries::{COLUMNS, Generator, Row};
@@ -11,15 +11,15 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// The seeds of every run: the first ones have found something. `EDGEFLOW_QUERIES=10000` makes that many new ones instead,
-/// so that what fails in CI was broken by the change that it tests.
+/// Fixed seeds, so that a CI failure is caused by the change under test. The first ones have found bugs.
+/// `EDGEFLOW_QUERIES=10000` generates that many new queries instead.
 const SEEDS: [u64; 15] =
     [15659952819503168843, 13113025950724076032, 16832167935926536091, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12];
-/// Queries of a job.
+/// Number of queries per job.
 const TOGETHER: usize = 20;
 
 #[test]
-fn queries_made_by_chance_give_what_duckdb_gives() {
+fn random_queries_match_duckdb() {
     let Some(duckdb) = DuckDb::find() else {
         return missing("queries made by chance", "no DuckDB; `sh deploy/setup.sh test` installs it");
     };
@@ -102,7 +102,7 @@ fn ndjson(rows: &[Row]) -> String {
     text
 }
 
-/// The changes of `changelog-json`. Those of different subtasks come in any order: what is added counts first.
+/// Parses `changelog-json`. Changes of different subtasks are unordered, so insertions are applied first.
 fn changes(text: &str) -> Vec<(String, Object)> {
     let change = |mut line: Object| {
         let data = line.remove("data").and_then(|data| data.as_object().cloned()).expect("every change has its row");
@@ -113,7 +113,7 @@ fn changes(text: &str) -> Vec<(String, Object)> {
     changes
 }
 
-/// Sorted, in one spelling.
+/// Groups the rows by query, normalized and sorted.
 fn by_query(rows: Vec<Object>) -> BTreeMap<i64, Vec<String>> {
     let mut all: BTreeMap<i64, Vec<String>> = BTreeMap::new();
     for row in rows {

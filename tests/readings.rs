@@ -1,4 +1,4 @@
-//! Figures from readings and evenly spaced rows are those of a plain recomputation in Python, for a thousand random streams with
+//! Time-series aggregates and resampled rows match a naive recomputation in Python, for a thousand random streams with
 //! late rows, resets, rollovers and gaps. The recipes of `docs/readings.md` run in `manual.rs`.
 
 mod edges;
@@ -21,12 +21,12 @@ const FIGURES: &str = "COUNTER_INCREASE(`short`, ts, rollover => 65536) AS incre
   TIME_INTEGRAL(level, ts, INTERVAL '1' HOUR, max_age => INTERVAL '90' SECOND) AS integral,
   TIME_IN_STATE(state = 'on', ts, INTERVAL '90' SECOND) AS seconds_on, COUNT_CHANGES(state, ts) AS changes";
 
-/// `options`: more of the table that is read.
+/// The job's SQL, with extra `options` for the source table.
 fn job(options: &str) -> String {
     include_str!("readings/job.sql").replace("OPTIONS", options).replace("ALL_FIGURES", FIGURES)
 }
 
-/// None: the machine has no Python.
+/// Runs the Python recomputation; None if Python is not installed.
 #[track_caller]
 fn recompute(args: &[&str], files: &[PathBuf]) -> Option<()> {
     let python = programs::find("python3", "python3").map_err(|lack| missing("the recomputation", &lack)).ok()?;
@@ -38,7 +38,7 @@ fn recompute(args: &[&str], files: &[PathBuf]) -> Option<()> {
 }
 
 #[test]
-fn figures_of_a_file_are_those_of_a_plain_recomputation() {
+fn time_series_aggregates_of_a_file_match_recomputation() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let files = [work.path().join("in")];
     let Some(()) = recompute(&["make", &seed().to_string(), STREAMS], &files) else { return };
@@ -46,7 +46,7 @@ fn figures_of_a_file_are_those_of_a_plain_recomputation() {
     recompute(&["check", &work.path().display().to_string()], &files);
 }
 
-/// Waits for a checkpoint that begins after now.
+/// Waits for a checkpoint that is triggered after this call.
 fn await_checkpoint(place: &Place) {
     let job = wait::found(PATIENCE, || place.ctl.jobs()?.pop()).expect("the place has the job");
     let epoch = job["last_checkpoint"].as_u64().unwrap_or(0);
@@ -54,7 +54,7 @@ fn await_checkpoint(place: &Place) {
 }
 
 #[test]
-fn figures_of_three_sites_that_are_killed_are_the_same() {
+fn time_series_aggregates_of_three_killed_sites_match_recomputation() {
     const PIECES: usize = 6;
     let (seed, work) = (seed(), tempfile::tempdir().expect("a temporary directory"));
     let files = ["a", "b", "c"].map(|name| work.path().join(name));

@@ -1,4 +1,5 @@
-//! A job that runs and makes no progress says why, where it runs and at the place above, and no more when it goes on.
+//! A running job that makes no progress reports a stall reason, both at its site and at the parent, and clears it when
+//! it resumes.
 
 use crate::mqtt::{start_broker, subscribed, url};
 use ef_tests::fleet::jobs::{await_sites, submit};
@@ -8,7 +9,7 @@ use ef_tests::servers::mosquitto::Options;
 use ef_tests::wait::{self, PATIENCE};
 use ef_tests::web::page;
 
-/// Whether the figures have a job that waits for this, and nothing else.
+/// Whether the metrics show a job with a stall reason of this kind, and no other.
 fn figures_say(place: &Place, kind: &str) -> bool {
     let page = page(&place.http(), "/metrics").expect("it is served").body;
     let waits: Vec<&str> =
@@ -24,7 +25,7 @@ fn events(place: &Place, job: &str) -> String {
     events.lines().filter(|line| line.contains("  WAIT  ")).collect::<Vec<_>>().join("\n")
 }
 
-/// Waits until the job says this everywhere.
+/// Waits until the job shows this stall reason everywhere.
 #[track_caller]
 fn await_reason(place: &Place, job: &str, kind: &str, words: &[&str]) {
     let row = place.ctl.wait_job(job, &format!("a reason `{kind}`"), PATIENCE, |row| row["waits"] == kind);
@@ -46,7 +47,7 @@ fn await_progress(place: &Place, job: &str) {
 }
 
 #[test]
-fn broker_of_a_site_that_is_away_is_the_reason_there_and_in_the_cloud() {
+fn unreachable_broker_is_the_stall_reason_at_site_and_cloud() {
     let Some(mut broker) = start_broker(Options::default()) else { return };
     let fleet = Fleet::start(seed(), &["plant-a"]);
     let sql = format!(
@@ -72,7 +73,7 @@ fn broker_of_a_site_that_is_away_is_the_reason_there_and_in_the_cloud() {
     await_progress(&fleet.cloud, &job);
 }
 
-/// Two factories with a table each, in one window.
+/// SQL with one window over the union of two factories' tables.
 fn union() -> String {
     let table = |name: &str, site: &str| {
         format!(
@@ -102,13 +103,13 @@ fn windows_that_wait_name_the_table_and_its_site() {
     fleet.feed(3);
     assert_eq!(events(&fleet.cloud, &job), "", "all is well");
 
-    // The rows of one stay away, and those of the other go on.
+    // One site stops sending rows, while the other continues.
     fleet.sites[0].feeder.feed(90);
     await_reason(&fleet.cloud, &job, "event_time", &["`bergen`", "no newer rows since", "scan.watermark.idle-timeout"]);
     fleet.sites[1].feeder.feed(90);
     await_progress(&fleet.cloud, &job);
 
-    // The table that is behind is that of the site that is away.
+    // Now the lagging table is the one whose site is offline.
     fleet.sites[1].link.cut();
     fleet.sites[0].feeder.feed(90);
     await_reason(&fleet.cloud, &job, "event_time", &["event time of table `bergen`", "site `plant-b` is away since"]);

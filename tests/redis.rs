@@ -1,4 +1,5 @@
-//! Tables in a real Redis: after kills of the job and of the server they hold what the changes of the query add up to.
+//! The Redis sink against a real server: after kills of the job and of the server, its tables equal the query's
+//! materialized changelog.
 
 use ef_tests::Run;
 use ef_tests::events::{Reading, readings, readings_ndjson};
@@ -11,19 +12,19 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Every write is on its disk before its answer. None, and it is said, where the machine has no Redis.
+/// Starts a Redis that syncs every write before replying. If it is not installed, reports that and returns None.
 #[track_caller]
 fn start(password: Option<&'static str>) -> Option<Redis> {
     Redis::start("tables in Redis", Options { password, durable: true, ..Options::default() })
 }
 
-/// One command to a server that is there.
+/// Runs one command; the server must be up.
 #[track_caller]
 fn ask(redis: &Redis, words: &[&str]) -> Reply {
     redis.ask(words).expect("it answers")
 }
 
-/// What follows the prefix of each key.
+/// The keys that start with `prefix`, without the prefix.
 fn keys(redis: &Redis, prefix: &str) -> Vec<String> {
     let keys = ask(redis, &["KEYS", &format!("{prefix}*")]).list();
     keys.into_iter().map(|key| key.text()[prefix.len()..].to_owned()).collect()
@@ -50,7 +51,7 @@ fn input(work: &Path, readings: &[Reading]) {
     std::fs::write(work.join("sensor.ndjson"), readings_ndjson(readings)).expect("writable");
 }
 
-/// A table in `redis`: `more` are its options besides the address.
+/// DDL of a table in `redis`, with the extra options `more`.
 fn table(redis: &Redis, name: &str, columns: &str, more: &str) -> String {
     format!(
         "CREATE TABLE {name} ({columns}) WITH ('connector' = 'redis', 'url' = 'redis://127.0.0.1:{}', {more});",
@@ -58,9 +59,9 @@ fn table(redis: &Redis, name: &str, columns: &str, more: &str) -> String {
     )
 }
 
-/// Counts by device, and how many devices have which count: the second loses a row whenever the last device of a count
-/// moves on, and another run may never come by that count; so it is written with its checkpoints. Slow enough to be hit:
-/// each row pays for a long checksum.
+/// SQL that counts rows by device, and devices by count. The second table loses a row whenever the last device leaves a
+/// count, and a replay may never produce that count again, so it is written on checkpoints. A long checksum per row
+/// makes the job slow enough for faults to hit it.
 fn totals(redis: &Redis) -> String {
     let counts = table(
         redis,
@@ -83,7 +84,7 @@ fn totals(redis: &Redis) -> String {
     )
 }
 
-/// What `totals` must leave.
+/// Asserts that Redis holds the expected result of `totals`.
 fn assert_totals(what: &str, redis: &Redis, readings: &[Reading]) {
     let mut devices: BTreeMap<String, (u64, f64)> = BTreeMap::new();
     for r in readings {
@@ -102,7 +103,7 @@ fn assert_totals(what: &str, redis: &Redis, readings: &[Reading]) {
 }
 
 #[test]
-fn updated_and_deleted_rows_leave_the_table_of_the_query() {
+fn updates_and_deletes_materialize_the_query_result() {
     let Some(redis) = start(None) else { return };
     let seed = seed();
     let readings = readings(seed, 20_000, 60, 1, 500);
@@ -131,9 +132,9 @@ fn whatever_is_killed_the_tables_are_those_of_an_uncut_run() {
     };
     let mut running = begin();
     loop {
-        // In the end both are left in peace.
+        // After ten kills, let the job and the server finish.
         let peace = job_kills + server_kills >= 10;
-        // The first before a quick job has ended.
+        // The first kill must come early, before a fast job has finished.
         let longest = if job_kills + server_kills == 0 { 300 } else { 800 };
         let until = Instant::now() + Duration::from_millis(rng.random_range(100..longest));
         running.until(|| !peace && Instant::now() >= until).expect("it runs or ends");
@@ -159,7 +160,7 @@ fn whatever_is_killed_the_tables_are_those_of_an_uncut_run() {
 }
 
 #[test]
-fn server_that_is_away_at_the_start_is_waited_for() {
+fn job_waits_for_server_that_is_down_at_start() {
     let Some(mut redis) = start(None) else { return };
     redis.kill();
     let readings = readings(seed(), 2_000, 20, 1, 500);

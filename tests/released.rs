@@ -1,7 +1,8 @@
-//! What users' scripts rely on: every flag, `SET` option, table option, exit code and JSON field that the manual names, each
+//! The stable interface that users' scripts rely on: every flag, `SET` option, table option, exit code and JSON field
+//! that the manual names, each
 //! used as a user does. A script that was written against this release keeps working.
 //!
-//! What is not tested here has its promise elsewhere:
+//! The rest is tested elsewhere:
 //!
 //! | what | where |
 //! |---|---|
@@ -38,7 +39,7 @@ fn assert_has(text: &str, parts: &[&str]) {
     }
 }
 
-/// Each of the words is a field.
+/// Asserts that `object` has each of the whitespace-separated `fields`.
 #[track_caller]
 fn assert_fields(object: &Value, fields: &str) {
     let found = object.as_object().unwrap_or_else(|| panic!("no object: {object:#}"));
@@ -47,9 +48,9 @@ fn assert_fields(object: &Value, fields: &str) {
 }
 
 #[test]
-fn memory_for_state_is_what_the_command_line_says_or_else_the_file() {
+fn state_memory_flag_overrides_the_sql_file() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    // Tens of megabytes of state.
+    // This job has tens of megabytes of state.
     let sql = |set: &str| {
         format!(
             "{set} CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'fields.n.kind' = 'sequence',
@@ -113,7 +114,7 @@ fn demo_counts_the_faults_that_it_found() {
 
 type Options = [(&'static str, &'static str)];
 
-/// With a value each; none is the default.
+/// The `SET` options, each with a non-default value.
 const SET: &Options = &[
     ("execution.checkpointing.dir", "elsewhere"),
     ("execution.checkpointing.interval", "7 s"),
@@ -182,7 +183,7 @@ fn each_set_option_is_known_and_reaches_the_job() {
 }
 
 #[test]
-fn checkpoints_come_as_often_as_the_file_says() {
+fn checkpoint_interval_follows_the_sql_file() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let completed = |set: &str| {
         let sql = format!(
@@ -195,7 +196,7 @@ fn checkpoints_come_as_often_as_the_file_says() {
         json(&work.path().join("summary.json"))["checkpoints"]["completed"].as_u64().expect("a number")
     };
     let often = "SET 'execution.checkpointing.interval' = '20 ms';";
-    // The last one is taken when all rows have been read.
+    // The only checkpoint is the final one, taken when all rows have been read.
     assert_eq!(completed("SET 'execution.checkpointing.interval' = '0 s';"), 1);
     assert!(completed(often) > 2);
     assert_eq!(completed(&format!("{often} SET 'execution.checkpointing.min-pause' = '1 h';")), 2);
@@ -209,7 +210,7 @@ fn checkpoint_that_takes_too_long_fails_the_job_unless_the_file_tolerates_it() {
         let status = if asked.load(Ordering::Relaxed) { 503 } else { 200 };
         Some(Answer::new(status, "").header("retry-after", "0"))
     });
-    // A checkpoint waits until the service has taken the rows before it.
+    // A checkpoint waits until the service has accepted the preceding rows.
     let sql = |tolerable: u32| {
         format!(
             "SET 'execution.checkpointing.interval' = '50 ms'; SET 'execution.checkpointing.timeout' = '200 ms';
@@ -253,7 +254,7 @@ fn windows_of_sources_that_fall_silent_come_out_after_the_idle_timeout_of_the_fi
     assert_eq!(running.wait().expect("it stops").code, Some(130));
 }
 
-/// One row, joined with what a service says of it.
+/// Runs a lookup join of one row against `service`.
 fn look_up(work: &Path, set: &str, service: &Http, options: &str) -> ef_tests::Done {
     let sql = format!(
         "{set} CREATE TABLE one (n BIGINT, at AS PROCTIME()) WITH ('connector' = 'datagen', 'number-of-rows' = '1',
@@ -267,13 +268,13 @@ fn look_up(work: &Path, set: &str, service: &Http, options: &str) -> ef_tests::D
 }
 
 #[test]
-fn lookups_take_at_most_the_time_that_the_file_says() {
+fn lookup_timeout_follows_the_sql_file() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let service = Http::start(|_, _| Some(Answer::new(200, "{\"n\":7,\"name\":\"hall\"}")));
     let set = "SET 'table.exec.async-lookup.timeout' = '300 ms';";
     let found = look_up(work.path(), set, &service, "").success();
     assert_eq!(objects(&found.stdout), objects("{\"n\":7,\"name\":\"hall\"}"));
-    // It would be asked again for minutes.
+    // Without the timeout, this lookup would be retried for minutes.
     let away = Http::start(|_, _| Some(Answer::new(503, "").header("retry-after", "0")));
     let done = look_up(work.path(), set, &away, ", 'lookup.max-retries' = '100000000'");
     assert!(done.code == Some(1) && done.stderr.contains("300 ms"), "{done:?}");

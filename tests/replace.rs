@@ -1,5 +1,5 @@
-//! `efctl submit FILE --replace JOB` under load: a running job is given twenty new texts while rows come all the time. No
-//! row is lost and none comes twice; a text with which the job cannot start leaves the one before it running.
+//! `efctl submit FILE --replace JOB` under load: a running job gets twenty new revisions while rows keep arriving. No
+//! row is lost or duplicated; a revision that cannot start leaves the previous one running.
 
 use super::kafka_sink::{self, EXACTLY_ONCE, FOLLOW};
 use super::mqtt::{self, publisher::Publisher};
@@ -16,21 +16,21 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 const REVISIONS: RangeInclusive<usize> = 1..=20;
-/// The job's, and that of its file.
+/// The name of the job and of its SQL file.
 const NAME: &str = "load";
 
-/// What becomes of a new text.
+/// The expected outcome of submitting a new revision.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Ends {
     Replaces,
-    /// It is the text that runs already.
+    /// The SQL is the same as that of the running revision.
     Unchanged,
-    /// With it the job cannot start, and the error says so.
+    /// The revision cannot start, and the error contains this string.
     Refused(&'static str),
 }
 
-/// `text` makes a text of a number in its projection and one in its source. `wrong`: outputs with which it cannot start, and
-/// what the error says of them.
+/// Builds the sequence of revisions. `text` generates SQL from one number for its projection and one for its source.
+/// `wrong`: sinks with which the job cannot start, each with a fragment of the expected error.
 fn revisions(text: impl Fn(usize, usize) -> String, wrong: [(String, &'static str); 3]) -> Vec<(String, Ends)> {
     let (mut projection, mut source, mut wrong) = (0, 0, wrong.into_iter());
     let revision = |number| {
@@ -48,14 +48,14 @@ fn revisions(text: impl Fn(usize, usize) -> String, wrong: [(String, &'static st
     REVISIONS.map(revision).collect()
 }
 
-/// One worker with room for a revision beside the one that it replaces.
+/// One worker with enough slots to run a revision beside the one that it replaces.
 fn options() -> Options {
     let mut options = Options::patient(1);
     options.workers[0].slots = 4;
     options
 }
 
-/// Gives the job one text after the other. `written`: rows so far; `visible`: those of them that have come out.
+/// Submits the revisions one after the other. `written`: number of input rows so far; `visible`: number of them in the output.
 fn replace(
     cluster: &Cluster,
     revisions: Vec<(String, Ends)>,
@@ -99,7 +99,7 @@ fn job_over_mqtt_is_replaced_twenty_times_and_no_message_is_lost_or_doubled() {
     let Some(broker) = mqtt::start_broker(mosquitto::Options::default()) else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     let text = |projection: usize, source: usize| {
-        // All of them match what is published.
+        // All these topic filters match the published messages.
         let filter = ["sensors/#", "sensors/+", "sensors/a;valves/#", "+/a"][source];
         format!(
             "SET 'execution.checkpointing.interval' = '200 ms';
@@ -114,7 +114,7 @@ fn job_over_mqtt_is_replaced_twenty_times_and_no_message_is_lost_or_doubled() {
     let output =
         |with: String| format!("CREATE TABLE more (id BIGINT) WITH ({with}); INSERT INTO more SELECT id FROM message;");
     let wrong = [
-        // A server that is away is waited for; what can never work fails.
+        // A job waits for an unreachable server, so use sinks that can never work.
         (output(format!("'connector' = 'filesystem', 'path' = '{NAME}.sql/first', 'format' = 'json'")), "first"),
         (
             output(format!(
@@ -123,7 +123,7 @@ fn job_over_mqtt_is_replaced_twenty_times_and_no_message_is_lost_or_doubled() {
             )),
             "nobodys",
         ),
-        // It is a file.
+        // The parent of this path is a file.
         (output(format!("'connector' = 'filesystem', 'path' = '{NAME}.sql/more', 'format' = 'json'")), "more"),
     ];
     let cluster = Cluster::start(work.path(), options());
@@ -193,7 +193,7 @@ fn job_over_kafka_is_replaced_twenty_times_and_every_row_arrives_once() {
                'properties.bootstrap.servers' = '{bootstrap}'{with}); INSERT INTO more SELECT n FROM source;"
         )
     };
-    // Below a file.
+    // A sink path under a regular file, which cannot be created.
     let nowhere = |name: &str| {
         let with = format!("'connector' = 'filesystem', 'path' = '{NAME}.sql/{name}', 'format' = 'json'");
         format!("CREATE TABLE more (n BIGINT) WITH ({with}); INSERT INTO more SELECT n FROM source;")
@@ -218,7 +218,7 @@ fn job_over_kafka_is_replaced_twenty_times_and_every_row_arrives_once() {
 }
 
 #[test]
-fn text_whose_sink_does_not_reach_its_server_goes_back_although_no_row_comes() {
+fn revision_with_unreachable_sink_is_rolled_back_even_without_rows() {
     let work = tempfile::tempdir().expect("a temporary directory");
     std::fs::create_dir(work.path().join("in")).expect("writable");
     let text = |with: &str| {
@@ -230,7 +230,7 @@ fn text_whose_sink_does_not_reach_its_server_goes_back_although_no_row_comes() {
              INSERT INTO kept SELECT id FROM message;"
         )
     };
-    // Nothing listens there.
+    // No broker listens on this port.
     let away = text("'connector' = 'mqtt', 'url' = 'mqtt://127.0.0.1:1', 'topic' = 'a', 'format' = 'json'");
     let cluster = Cluster::start(work.path(), options());
     cluster.submit(NAME, &text("'connector' = 'blackhole'"), &[]);
@@ -239,7 +239,7 @@ fn text_whose_sink_does_not_reach_its_server_goes_back_although_no_row_comes() {
     assert!(done.code == Some(1) && done.stderr.contains("127.0.0.1:1") && told.contains("goes on"), "{told}");
     let state = |job: &str| cluster.json(&["describe", "job", job])["job"]["state"].clone();
     assert!(wait::until(PATIENCE, || state(NAME) == "RUNNING"));
-    // A job that starts with it runs, and waits for its broker.
+    // A new job with the same SQL does run, and waits for its broker.
     cluster.submit("waits", &away, &[]);
     assert!(wait::until(PATIENCE, || state("waits") == "RUNNING"));
 }

@@ -1,5 +1,5 @@
-//! A job goes on from a checkpoint at another parallelism, in another state directory, on another state backend: what
-//! it writes in all is what an uncut run writes.
+//! A job resumes from a checkpoint at another parallelism, in another state directory, or on another state backend: its
+//! total output equals that of an uninterrupted run.
 
 use ef_tests::events::{Reading, readings, readings_ndjson, timestamp};
 use ef_tests::rows::{Row, assert_same, directory, ndjson};
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
-/// Reads slowly enough to be cut in the middle: each row pays for a long checksum.
+/// SQL that computes a long checksum per row, so that it is slow enough to be interrupted midway.
 fn job(backend: &str) -> String {
     format!(
         "SET 'execution.checkpointing.interval' = '30 ms';
@@ -47,7 +47,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// The newest checkpoint below a state directory, relative to it.
+/// The path of the newest checkpoint in a state directory, relative to that directory.
 fn newest_checkpoint(state: &Path) -> Option<PathBuf> {
     let entries = |folder: &Path| -> Vec<PathBuf> {
         let mut paths: Vec<_> = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|e| e.path()).collect();
@@ -58,14 +58,14 @@ fn newest_checkpoint(state: &Path) -> Option<PathBuf> {
     entries(&job.join("chk")).pop().filter(|checkpoint| checkpoint.join("manifest").exists())
 }
 
-/// What a run over two files left that was cut by Ctrl-C after its first checkpoints.
+/// Runs the job over two files, interrupts it with Ctrl-C after its first checkpoints, and returns its directory.
 fn cut(readings: &[Reading], backend: &str, parallelism: &str) -> TempDir {
     for _ in 0..10 {
         let work = tempfile::tempdir().expect("a temporary directory");
         let done = try_cut(work.path(), readings, backend, parallelism);
         match done.code {
             Some(130) => return work,
-            // On a machine with other things to do it may be through before we have seen a checkpoint.
+            // On a busy machine the job may finish before the test has seen a checkpoint: try again.
             Some(0) => continue,
             code => panic!("exit code {code:?}: {}", done.stderr),
         }
@@ -80,7 +80,7 @@ fn try_cut(work: &Path, readings: &[Reading], backend: &str, parallelism: &str) 
     for (name, rows) in ["a", "b"].iter().zip(half) {
         std::fs::write(work.join(format!("sensor/{name}.ndjson")), readings_ndjson(&rows)).expect("writable");
     }
-    // Each device is in two rooms.
+    // Each device has two rows in `rooms`.
     let rooms: String = (0..100).map(|n| format!("{{\"device_id\":\"dev-{}\",\"room\":{n}}}\n", n / 2)).collect();
     std::fs::create_dir(work.join("rooms")).expect("writable");
     std::fs::write(work.join("rooms/rooms.ndjson"), rooms).expect("writable");
@@ -118,7 +118,7 @@ fn assert_complete(what: &str, work: &Path, readings: &[Reading]) {
     assert_eq!(best(&directory(&work.join("best"))), first(readings), "{what}, first rows");
 }
 
-/// What is left of the changes, whichever subtask has written them: rows and how often they are there.
+/// Materializes the changes of all subtasks: the final rows, each with its count.
 fn best(changes: &str) -> BTreeMap<(String, String), i64> {
     let mut rows = BTreeMap::new();
     for mut change in objects(changes) {
@@ -155,7 +155,7 @@ fn resume(what: &str, work: &Path, readings: &[Reading], backend: &str, args: &[
 }
 
 #[test]
-fn one_checkpoint_goes_on_at_any_parallelism_and_from_another_state_directory() {
+fn checkpoint_resumes_at_any_parallelism_and_from_another_state_directory() {
     let seed = seed();
     let readings = readings(seed, 40_000, 50, 1, 2000);
     for (backend, parallelism) in [("memory", "1"), ("rocksdb", "1"), ("memory", "4")] {
@@ -173,7 +173,7 @@ fn one_checkpoint_goes_on_at_any_parallelism_and_from_another_state_directory() 
         let checkpoint = newest_checkpoint(&origin.path().join("state")).expect("a checkpoint");
         let checkpoint = checkpoint.to_str().expect("text");
         again("restored elsewhere", backend, &["--state-dir", "other", "--restore", checkpoint, "-p", "2"]);
-        // The restored state lies in the new directory whole: without the old one the job goes on as well.
+        // The restored state is copied completely into the new directory, so the job can resume without the old one.
         if parallelism == "1" {
             let other = if backend == "memory" { "rocksdb" } else { "memory" };
             again(&format!("resumed on {other}"), other, &["--state-dir", "state"]);
@@ -203,7 +203,7 @@ fn job_that_died_between_its_last_checkpoint_and_publishing_publishes_at_the_nex
     let result = work.join("result");
     let expected = directory(&result);
     assert_eq!(expected.lines().count(), 1000);
-    // As a kill leaves it that comes right after the terminal manifest: nothing is renamed, nothing noted.
+    // Recreate the files as a kill right after the final manifest leaves them: nothing is renamed or recorded as published.
     let visible: Vec<String> = names(&result).into_iter().filter(|name| name.starts_with("part-")).collect();
     for name in names(&result) {
         match name.strip_suffix(".json") {
@@ -225,14 +225,14 @@ fn job_that_died_between_its_last_checkpoint_and_publishing_publishes_at_the_nex
 }
 
 #[test]
-fn state_directory_may_hold_things_of_others() {
+fn state_directory_may_contain_unrelated_files() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
     for path in ["work-projects", "jobs/.trash"] {
         std::fs::create_dir_all(work.join(path)).expect("writable");
         std::fs::write(work.join(path).join("kept"), "kept").expect("writable");
     }
-    // Of a run that was killed.
+    // A work directory left by a killed run.
     std::fs::create_dir(work.join(".edgeflow-work-left")).expect("writable");
     Run::sql(work, BOUNDED).args(&["--state-dir", "."]).done().success();
     assert_eq!(std::fs::read_to_string(work.join("work-projects/kept")).expect("still there"), "kept");
@@ -242,16 +242,16 @@ fn state_directory_may_hold_things_of_others() {
 }
 
 #[test]
-fn job_stops_when_nobody_reads_what_it_says() {
+fn job_can_be_stopped_when_stderr_is_closed() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
     let endless =
         BOUNDED.replace("'fields.n.end' = '1000'", "'fields.n.end' = '100000000', 'rows-per-second' = '1000'");
     for (signal, state) in [(libc::SIGTERM, "terminated"), (libc::SIGHUP, "hung-up")] {
-        // Neither does anybody read its log, which has much to say.
+        // Use verbose logging, whose writes all fail too.
         let run = Run::sql(work, &endless).args(&["--state-dir", state]).env("RUST_LOG", "trace");
         let mut running = run.unheard().start().expect("efctl starts");
-        // Its handlers are in place before it touches the disk.
+        // The signal handlers are installed before the state directory is created.
         running.until(|| work.join(state).exists()).expect("it starts");
         running.signal(signal);
         assert_eq!(running.wait().expect("it ends").code, Some(130));

@@ -1,5 +1,5 @@
-//! `efctl run` leads its job by the rules of a cluster: while it runs it answers as a coordinator does, and with a restart
-//! strategy the job goes on after a failure. Without one a failure ends the run.
+//! `efctl run` manages its job with the same rules as a cluster: while it runs it serves the coordinator's API, and
+//! with a restart strategy the job resumes after a failure. Without one, a failure ends the run.
 
 use ef_tests::checker::Outputs;
 use ef_tests::ctl::Ctl;
@@ -13,14 +13,14 @@ use ef_tests::workload::{Feeder, Hook, Job, Workload};
 use ef_tests::{Run, Running};
 use std::path::Path;
 
-/// A run that can be asked how it does.
+/// A running `efctl run` whose coordinator API can be queried.
 struct Leading {
     running: Running,
     ctl: Ctl,
     http: String,
 }
 
-/// `efctl run` of this text in `work`, on free ports. The job's name is `job`.
+/// Starts `efctl run` with this SQL in `work`, on free ports. The job's name is `job`.
 fn lead(work: &Path, sql: &str, args: &[&str]) -> Leading {
     lead_at(work, sql, &[&["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"], args].concat())
 }
@@ -36,7 +36,7 @@ fn lead_at(work: &Path, sql: &str, args: &[&str]) -> Leading {
 }
 
 #[test]
-fn run_answers_as_a_cluster_does_and_its_job_goes_on_after_a_failure() {
+fn run_serves_cluster_api_and_restarts_its_job_after_failure() {
     let (seed, hook) = (seed(), Hook::default());
     for backend in ["memory", "rocksdb"] {
         let work = tempfile::tempdir().expect("a temporary directory");
@@ -84,7 +84,7 @@ fn two_runs_on_one_machine_both_answer() {
     let runs = ["one", "two"].map(|name| {
         let work = work.path().join(name);
         std::fs::create_dir(&work).expect("writable");
-        // Nobody has asked for HTTP.
+        // No HTTP address is given.
         lead_at(&work, sql, &["--listen", "127.0.0.1:0"])
     });
     for run in &runs {

@@ -1,5 +1,5 @@
-//! `'format' = 'avro-confluent'` over a real Kafka, with a schema registry as Confluent's answers: what is written is read
-//! again, a registry that is away is said and loses nothing, and messages that are none go where they are to go.
+//! `'format' = 'avro-confluent'` over a real Kafka, with a mock of Confluent's schema registry: written rows can be
+//! read back, a registry outage is reported and loses nothing, and invalid messages are handled as configured.
 
 use ef_tests::Run;
 use ef_tests::rows::directory;
@@ -16,7 +16,7 @@ struct Registry {
     away: Arc<AtomicBool>,
 }
 
-/// Ids are given from 1, the same for the same schema.
+/// Starts a mock registry. Ids are assigned from 1, and equal schemas get the same id.
 fn registry() -> Registry {
     let (away, schemas) = (Arc::new(AtomicBool::new(false)), Mutex::new(Vec::<String>::new()));
     let is_away = away.clone();
@@ -65,7 +65,7 @@ fn write(kafka: &Kafka, topic: &str, registry: &Registry) -> String {
     )
 }
 
-/// The reader knows a column less, and one that the writer does not have.
+/// SQL of a reader that lacks one of the writer's columns, and has one that the writer lacks.
 fn read(kafka: &Kafka, topic: &str, registry: &Registry, more: &str) -> String {
     let bounds = "'scan.startup.mode' = 'earliest-offset', 'scan.bounded.mode' = 'latest-offset'";
     let with = table(kafka, topic, registry, &format!(", {bounds}{more}"));
@@ -79,7 +79,7 @@ fn read(kafka: &Kafka, topic: &str, registry: &Registry, more: &str) -> String {
     )
 }
 
-/// Rows of [`write`], where every reader sees them.
+/// Runs the job of [`write`] and waits until its rows are visible to every consumer.
 #[track_caller]
 fn written(kafka: &Kafka, topic: &str, registry: &Registry, work: &Path) {
     Run::sql(work, &write(kafka, topic, registry)).done().success();
@@ -110,7 +110,7 @@ fn what_is_written_with_a_registered_schema_is_read_with_another_one() {
 }
 
 #[test]
-fn a_registry_that_is_away_is_said_and_what_it_was_asked_for_comes_later() {
+fn registry_outage_is_reported_and_loses_no_rows() {
     let Some(kafka) = Kafka::shared("a schema registry that is away") else { return };
     let (topic, registry) = (unique("away"), registry());
     kafka.client().create_topic(&topic, 1, &[]).expect("a topic is made");
@@ -135,7 +135,7 @@ fn a_registry_that_is_away_is_said_and_what_it_was_asked_for_comes_later() {
 }
 
 #[test]
-fn messages_that_are_none_stop_the_job_with_their_offset_or_go_to_the_error_table() {
+fn invalid_messages_fail_the_job_with_offset_or_go_to_error_table() {
     let Some(kafka) = Kafka::shared("poison in Avro") else { return };
     let (topic, registry) = (unique("poison"), registry());
     kafka.client().create_topic(&topic, 1, &[]).expect("a topic is made");

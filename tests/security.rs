@@ -1,5 +1,5 @@
-//! TLS, joining and logins, over real processes: two commands make a worker of a bare machine, one that was off for long
-//! comes back by itself, a revoked one does not, and no secret is found where it does not belong.
+//! TLS, joining and logins with real processes: two commands turn a bare machine into a worker; a worker that was off
+//! for a long time rejoins by itself, but a revoked one does not; and no secret is stored where it does not belong.
 
 use ef_tests::Run;
 use ef_tests::cluster::{Cluster, Options, Who, WorkerOptions};
@@ -17,7 +17,7 @@ fn secure(workers: usize) -> Options {
     Options { tls: true, ..Options::workers(workers) }
 }
 
-/// Certificates that end while the test looks on.
+/// Options with certificates that expire during the test.
 fn short_lived(workers: usize) -> Options {
     Options { certificate_life: Some("3s".into()), ..secure(workers) }
 }
@@ -51,7 +51,7 @@ fn two_commands_make_a_worker_of_a_bare_machine() {
     let (_coordinator, _) = started(&hosts[0], home(0), "ef-coordinator", &args);
     let efctl = |host: usize, args: &[&str]| Run::on(&hosts[host], home(host), args).env("HOME", home(host)).done();
     let owner = home(0).join("data").display().to_string();
-    // The first command, on the coordinator's machine; the second one, on each new machine.
+    // The first command runs on the coordinator's machine, the second on each new machine.
     let created = efctl(0, &["--coordinator", &owner, "token", "create", "--role", "worker", "--uses", "2"]).success();
     let token = created.stdout.trim();
     let workers = [1, 2].map(|host| {
@@ -59,13 +59,13 @@ fn two_commands_make_a_worker_of_a_bare_machine() {
         started(&hosts[host], home(host), "ef-worker", &args)
     });
     drop(workers);
-    // Without the token, as after a reboot.
+    // Restart the workers without the join token, as after a reboot.
     let _again =
         [1, 2].map(|host| started(&hosts[host], home(host), "ef-worker", &["--data-dir", "data", "--slots", "2"]));
     let late =
         Run::program("ef-worker", &hosts[1], home(1), &["--join", token, &coordinator, "--data-dir", "other"]).done();
     assert!(late.code != Some(0) && late.stderr.contains("used up"), "{}", late.stderr);
-    // Rows go from worker to worker, over TLS.
+    // This job exchanges rows between the workers, over TLS.
     let sql = "CREATE TABLE n (n BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '1000',
                    'fields.n.kind' = 'sequence', 'fields.n.start' = '1', 'fields.n.end' = '1000');
                CREATE TABLE counts (k BIGINT, c BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ('connector' = 'blackhole');
@@ -120,9 +120,9 @@ fn worker_that_was_off_for_long_comes_back_and_a_revoked_one_does_not() {
     cluster.restart(Who::Worker(1));
     wait::lasting(Duration::from_secs(3));
     assert!(!cluster.is_ready(Who::Worker(1)), "a revoked worker was taken: {}", cluster.tails());
-    // When its certificate has ended it is no longer listed.
+    // A revoked worker is no longer listed once its certificate has expired.
     assert!(matches!(state(&cluster, "w2").as_deref(), Some("REVOKED") | None), "{:?}", state(&cluster, "w2"));
-    // Its name is free for a new machine.
+    // The revoked worker's name can be reused by a new machine.
     cluster.kill(Who::Worker(1));
     std::fs::remove_dir_all(cluster.worker_data_dir(1)).expect("it was there");
     let token = cluster.efctl(&["token", "create", "--role", "worker"]).success();
@@ -157,7 +157,7 @@ fn token_for_one_machine_lets_one_in_while_the_coordinator_is_killed() {
     assert_eq!(members.as_array().map(Vec::len), Some(1), "{members:#}");
 }
 
-/// Files below `directory` that hold one of the texts.
+/// The files under `directory` that contain one of the strings.
 fn holding(directory: &Path, texts: &[String]) -> Vec<(PathBuf, usize)> {
     let mut found = Vec::new();
     let mut folders = vec![directory.to_path_buf()];
@@ -199,7 +199,7 @@ fn secrets_are_only_where_they_belong() {
     assert!(answers.iter().all(|answer| !answer.contains(&secret)), "{answers:?}");
     following.feed(2);
     let directory = following.cluster.directory().to_path_buf();
-    // Calls of `efctl` leave what they print: the token was meant to be seen there.
+    // Delete the captured output of `efctl` calls, which prints the token on purpose.
     std::fs::remove_dir_all(directory.join("calls")).expect("it was there");
     std::fs::create_dir(directory.join("calls")).expect("the test's own directory is writable");
     let worker_secrets: Vec<String> = (1..=2)
@@ -253,7 +253,7 @@ fn new_certificate_files_are_used_and_broken_ones_are_not() {
     assert!(owner.workers_listed().is_some());
 }
 
-/// A worker's options are the same with TLS.
+/// Worker options work the same with TLS.
 #[test]
 fn worker_stays_in_the_tier_that_its_token_names() {
     let work = tempfile::tempdir().expect("a temporary directory");

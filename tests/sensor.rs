@@ -1,4 +1,4 @@
-//! Windows over real sensor series give their recorded rows, and over generated ones those of a naive recomputation.
+//! Windows over real sensor series match the recorded results, and over generated series match a naive recomputation.
 
 use ef_tests::events::{Reading, readings, readings_ndjson, timestamp};
 use ef_tests::rows::{Row, assert_same, csv, ndjson};
@@ -115,7 +115,7 @@ fn sessions_end_after_the_gap() {
         rows.sort_by_key(|row| row.0);
         let mut open: Vec<(i64, f64)> = Vec::new();
         for row in rows {
-            // Windows that touch are one, as Flink's `TimeWindow::intersects` has it.
+            // Sessions that touch are merged, as in Flink's `TimeWindow::intersects`.
             if open.last().is_some_and(|last| row.0 > last.0 + 2000) {
                 let closed = std::mem::take(&mut open);
                 let key = (device, closed[0].0, closed[closed.len() - 1].0 + 2000);

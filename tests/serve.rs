@@ -1,5 +1,5 @@
-//! `efctl serve`: one process that is a whole cluster. Its jobs survive kill -9, SIGTERM and a reboot; whatever stops it,
-//! also a full disk, every row counts once; at rest it is small.
+//! `efctl serve`: one process that is a whole cluster. Its jobs survive kill -9, SIGTERM and a reboot; every row counts
+//! once whatever stops it, including a full disk; and it uses little memory when idle.
 
 use ef_tests::Run;
 use ef_tests::cluster::{Options, Who};
@@ -21,11 +21,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-/// Unless EDGEFLOW_CHAOS_FAULTS says otherwise.
+/// Number of faults unless EDGEFLOW_CHAOS_FAULTS is set.
 const FAULTS_SHORT: usize = 8;
-/// Without a job.
+/// Maximum resident memory without a job.
 const RESIDENT_BYTES_MAX: u64 = 60_000_000;
-/// Until a process has given back what its start took.
+/// Time for a process to release the memory that it used at startup.
 const SETTLES: Duration = Duration::from_secs(10);
 
 const NUMBERS: &str = "
@@ -35,15 +35,15 @@ CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second'
 CREATE TABLE kept (n BIGINT) WITH ('connector' = 'filesystem', 'path' = 'kept', 'format' = 'json');
 INSERT INTO kept SELECT n FROM numbers;";
 
-/// Ports of its own choice, and everything else in `data`.
+/// Flags that let the process choose free ports and store everything in `data`.
 const FLAGS: [&str; 7] = ["serve", "--data-dir", "data", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
 
-/// `efctl serve` in `work`, with a directory for temporary files that is empty, as after a reboot.
+/// Starts `efctl serve` in `work`, with an empty temporary directory, as after a reboot.
 fn serve(work: &Path) -> (Process, Ctl, String) {
     let temporary = work.join("tmp");
     let _ = std::fs::remove_dir_all(&temporary);
     std::fs::create_dir(&temporary).expect("the test's own directory is writable");
-    // As systemd starts services: with a low limit of open files that they may raise.
+    // Start it as systemd starts services: with a low soft limit of open files.
     let mut command = Command::new("sh");
     command.args(["-c", "ulimit -Sn 256 && exec \"$0\" \"$@\""]).arg(binary("efctl"));
     command.args(FLAGS).args(["--slots", "3", "--memory", "128mb"]).current_dir(work).env("TMPDIR", temporary);
@@ -67,7 +67,7 @@ fn one_process_takes_jobs_and_keeps_them_over_kill_sigterm_and_a_reboot() {
     assert_eq!(own, (&"READY".into(), &3.into(), &(128u64 << 20).into()), "ready means that its worker is taken");
     let job = ctl.submit("numbers", NUMBERS, &["-p", "1"]);
     ctl.wait_checkpoint(&job, 0);
-    // A worker's lines come with its heartbeats.
+    // A worker's log lines arrive with its heartbeats.
     let logged = || !ctl.efctl(&["logs", &job]).success().stdout.is_empty();
     assert!(wait::until(PATIENCE, logged), "it has no log");
     for args in [
@@ -111,9 +111,9 @@ fn one_process_takes_jobs_and_keeps_them_over_kill_sigterm_and_a_reboot() {
 }
 
 #[test]
-fn at_rest_it_is_small() {
+fn idle_serve_uses_little_memory() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    // The second start finds its directory made and the program in memory.
+    // Measure the second start, when the data directory exists and the binary is in the page cache.
     drop(serve(work.path()));
     let (process, ctl, _) = serve(work.path());
     assert_eq!(ctl.jobs().expect("it answers").len(), 0);
@@ -155,7 +155,7 @@ fn killed_and_frozen_at_any_moment_it_counts_every_row_once() {
 }
 
 #[test]
-fn on_a_full_disk_it_waits_for_room_and_loses_nothing() {
+fn serve_waits_for_free_space_on_full_disk_and_loses_nothing() {
     const MEGABYTES: u32 = 96;
     let seed = seed();
     let mut disk = Err("not mounted".to_string());
@@ -163,7 +163,7 @@ fn on_a_full_disk_it_waits_for_room_and_loses_nothing() {
         job.backend = "rocksdb".into();
         disk = Disk::new(&job.directory.join("disk"), MEGABYTES);
         if let Ok(disk) = &disk {
-            // All that it keeps lies there: its log, live state, checkpoints.
+            // Put everything that the process stores on the small disk: its log, live state and checkpoints.
             for name in ["data-coordinator", "state"] {
                 let there = disk.directory().join(name);
                 std::fs::create_dir(&there).and_then(|()| symlink(&there, job.directory.join(name))).expect("writable");
@@ -186,7 +186,7 @@ fn on_a_full_disk_it_waits_for_room_and_loses_nothing() {
     following.finish();
 }
 
-/// What the checker says of a job that failed half way and was started again by the same process.
+/// Runs a job that fails midway and is restarted by the same process, and returns the checker's verdict.
 fn after_a_failure(flags: &[&str]) -> Result<(), String> {
     let (seed, hook) = (seed(), Hook::default());
     let flags = flags.iter().map(|flag| flag.to_string()).collect();
@@ -207,7 +207,7 @@ fn after_a_failure(flags: &[&str]) -> Result<(), String> {
 }
 
 #[test]
-fn job_that_failed_goes_on_from_its_checkpoint_and_a_source_that_does_not_is_caught() {
+fn failed_job_resumes_from_checkpoint_and_source_that_does_not_is_caught() {
     after_a_failure(&[]).unwrap_or_else(|wrong| panic!("{wrong}"));
     let wrong = after_a_failure(&["--test-skip-replay"]).expect_err("rows that were not read again are missed");
     assert!(wrong.contains("row lost"), "{wrong}");
@@ -220,7 +220,7 @@ fn sink_that_publishes_before_completion_is_caught() {
     let mut following = Following::start_with(seed, options, 2, |job| store = Some(Store::directory(&job.directory)));
     let mut store = store.expect("made before the start");
     following.feed(4);
-    // Now no checkpoint completes, and rows appear all the same.
+    // Now no checkpoint completes, but the deliberate bug publishes rows anyway.
     store.down();
     following.feed(4);
     following.cluster.kill(Who::Coordinator);

@@ -1,5 +1,5 @@
-//! What the MQTT and Redis connectors build on, against a real Mosquitto and a real Redis: what was acknowledged
-//! survives kill -9, and who has no password stays outside.
+//! Verifies against a real Mosquitto and a real Redis what the MQTT and Redis connectors rely on: acknowledged data
+//! survives kill -9, and clients without the password are rejected.
 
 use ef_tests::servers::mosquitto::{self, Login, Mosquitto};
 use ef_tests::servers::redis::{self, Redis, Reply};
@@ -30,7 +30,7 @@ fn session_of_mosquitto_and_its_messages_survive_kill_9() {
     let expected: Vec<_> = payloads.into_iter().map(|p| ("plant/7/temperature".to_string(), p)).collect();
     assert_eq!(messages, expected);
 
-    // All is acknowledged by the time of the goodbye: the next one gets nothing old.
+    // All messages are acknowledged before the disconnect, so the next connection gets no redeliveries.
     session.leave().expect("it leaves");
     let mut session = broker.session(&listener).expect("it connects");
     let mut sensor = broker.session(&Login::new("sensor")).expect("it connects");

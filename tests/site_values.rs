@@ -1,4 +1,4 @@
-//! One table stands for all sites: each fills in what it has of its own, and a new site needs no new text.
+//! One table definition serves all sites: each site fills in its own values, and a new site needs no change of the SQL.
 
 use ef_tests::ctl::submitted_job;
 use ef_tests::fleet::Fleet;
@@ -19,14 +19,14 @@ fn broker() -> Option<Mosquitto> {
     Mosquitto::start("values of a site", Options { stores_at_end_only: true, ..Options::default() })
 }
 
-/// Starts the site again at a place with these labels.
+/// Restarts the site with labels for this broker and area.
 fn label(fleet: &mut Fleet, site: usize, broker: &Mosquitto, area: &str) {
     let labels = format!("broker=127.0.0.1:{};area={area}", broker.port());
     fleet.sites[site].place.environment = vec![("EDGEFLOW_LABELS".into(), labels)];
     fleet.sites[site].place.restart();
 }
 
-/// Waits until the job reads there.
+/// Waits until the job has subscribed at this broker.
 fn subscribed(broker: &Mosquitto) {
     assert!(wait::until(PATIENCE, || broker.said().contains("Sending SUBACK")), "{}", broker.log_tail(20));
 }
@@ -61,7 +61,7 @@ fn one_table_reads_the_broker_of_each_site_also_of_those_that_come_later_or_get_
     let kept: PathBuf = fleet.cloud.ctl.directory().join("kept");
     for (site, broker) in brokers.iter().take(3).enumerate() {
         subscribed(broker);
-        // Of another hall.
+        // These messages belong to another hall, and must not be read.
         publish(broker, "hall-9", 900..910);
         let first = 100 * site as u32;
         publish(broker, &format!("hall-{site}"), first..first + 50);
@@ -75,7 +75,7 @@ fn one_table_reads_the_broker_of_each_site_also_of_those_that_come_later_or_get_
     publish(&brokers[3], "hall-3", 300..350);
     await_rows("of a site that came later", &kept, 200);
 
-    // The first site gets a new broker; what the old one has sent is there already.
+    // The first site gets a new broker; the old broker's messages have already arrived.
     let Some(new) = broker() else { return };
     label(&mut fleet, 0, &new, "hall-7");
     subscribed(&new);

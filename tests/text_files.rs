@@ -1,5 +1,5 @@
-//! Text as people have it: exports of loggers and spreadsheets give the rows that they hold, at any parallelism and across
-//! restarts; what was found out about them is said once, and what could mean two things is refused with the way out.
+//! Real-world text files: exports of loggers and spreadsheets are read correctly at any parallelism and across
+//! restarts. The detected dialect is reported once, and an ambiguous file is refused with the option that resolves it.
 
 use ef_tests::Run;
 use ef_tests::rows::{Row, assert_same, directory, ndjson};
@@ -21,7 +21,7 @@ fn rows(rows: &[&[&str]]) -> Vec<Row> {
 }
 
 #[test]
-fn exports_of_different_programs_are_one_table_and_each_finding_is_said_once() {
+fn exports_of_different_tools_form_one_table_with_each_notice_once() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let data = work.path().join("data");
     std::fs::create_dir(&data).expect("writable");
@@ -48,7 +48,7 @@ fn exports_of_different_programs_are_one_table_and_each_finding_is_said_once() {
 }
 
 #[test]
-fn parts_of_a_file_know_its_header() {
+fn splits_of_a_file_use_its_header() {
     let work = tempfile::tempdir().expect("a temporary directory");
     for (count, no_quotes, split) in [(20_000, "true", "7kb"), (20_000, "false", "7kb"), (900, "true", "1kb")] {
         let (mut text, mut expected) = (String::from("Report\nremark\tValue\tID\n"), Vec::new());
@@ -70,7 +70,7 @@ fn parts_of_a_file_know_its_header() {
 #[test]
 fn tables_of_one_file_are_read_by_their_own_headers_and_none_is_late() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    // Each table begins with the same hour again; `_start` stands where the first one has `_time`.
+    // Each table starts with the same hour again; a later table has `_start` where the first has `_time`.
     let headers =
         ["result,_time,_start,_value,host", "result,_start,_time,_value,host", "hall,_value,_start,host,_time"];
     let mut text = String::new();
@@ -122,7 +122,7 @@ fn append(path: &Path, text: &[u8]) {
 }
 
 #[test]
-fn a_followed_log_in_utf_16_goes_on_behind_a_restart() {
+fn followed_utf_16_log_resumes_after_restart() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
     let log = work.join("log.csv");
@@ -142,7 +142,7 @@ fn a_followed_log_in_utf_16_goes_on_behind_a_restart() {
     let start = || Run::sql(work, sql).args(&["--state-dir", "state"]).start().expect("efctl starts");
     let mut running = start();
     append(&log, &lines(0, 500));
-    // Half of a character is no row yet.
+    // End in the middle of a character: the incomplete line is not a row yet.
     let next = lines(500, 1000);
     append(&log, &next[..301]);
     running.until(|| found().len() >= 500).expect("rows come");
@@ -182,7 +182,7 @@ fn rows_without_any_value_come_back_from_written_files() {
 }
 
 #[test]
-fn what_could_mean_two_things_is_refused_with_the_option_that_settles_it() {
+fn ambiguous_file_is_refused_with_the_option_that_resolves_it() {
     let work = tempfile::tempdir().expect("a temporary directory");
     std::fs::write(work.path().join("in.csv"), "id;value\n7;1,234\n").expect("writable");
     let run = |more: &str| {

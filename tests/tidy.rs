@@ -1,4 +1,5 @@
-//! The architecture as a test: who may use whom, what every file opens with, what may not be left lying about.
+//! The architecture as a test: which modules may depend on which, that every file starts with a doc comment, and that
+//! no debugging leftovers remain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -118,7 +119,7 @@ const COLUMNS: &[(&str, &[&str])] = &[
     ("expr", &["error", "frame", "keys", "module", "select", "time"]),
 ];
 
-/// What connectors share. Every other module is a connector, or opens one.
+/// The modules that connectors share. Every other module is a connector, or opens one.
 const CONNECTORS: &[(&str, &[&str])] = &[
     ("secrets", &[]),
     ("room", &[]),
@@ -161,7 +162,7 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("worker/connectors", &["ef_coordinator", "ef_worker", "datafusion", "sqlparser"]),
 ];
 
-/// rustfmt breaks code at 120 columns and leaves comments alone; one of them may be a word longer.
+/// Maximum line length. rustfmt wraps code at 120 columns but not comments, which may be a word longer.
 const COLUMNS_MAX: usize = 130;
 
 fn root() -> PathBuf {
@@ -185,8 +186,8 @@ fn sources(below: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// `text` without its test items: those behind `#[cfg(test)]` or `#[cfg(all(test, …))]`. Of formatted code an item ends with
-/// the first line at its own indentation that ends with `;` or a closing brace.
+/// `text` without its test items: those marked `#[cfg(test)]` or `#[cfg(all(test, …))]`. In formatted code an item ends
+/// with the first line at its own indentation that ends with `;` or a closing brace.
 fn without_tests(text: &str) -> String {
     let mut kept = String::new();
     let mut lines = text.lines();
@@ -237,7 +238,7 @@ fn used_modules(code: &str) -> Vec<String> {
     used
 }
 
-/// The paths that the part of a `use` behind the word names: `a::{b, c::{self, d}}` names `a::b`, `a::c::self` and `a::c::d`.
+/// Expands the tree of a `use` item into paths: `a::{b, c::{self, d}}` gives `a::b`, `a::c::self` and `a::c::d`.
 fn paths(list: &str) -> Vec<String> {
     let mut depth = 0;
     let parts = list.split(|c: char| {
@@ -252,8 +253,8 @@ fn paths(list: &str) -> Vec<String> {
     parts.flat_map(expand).collect()
 }
 
-/// The modules, of those that are `known`, from which the code of `module` takes names. A module is named as by `a::b` below the
-/// folder `root`, which itself is the empty name.
+/// The `known` modules from which the code of `module` imports names. Modules are named like `a::b`, relative to the
+/// folder `root`, whose own name is empty.
 fn files_used(root: &str, known: &BTreeSet<String>, module: &str, code: &str) -> BTreeSet<String> {
     let own: Vec<&str> = module.split("::").filter(|part| !part.is_empty()).collect();
     let file = |path: String| {
@@ -273,8 +274,8 @@ fn files_used(root: &str, known: &BTreeSet<String>, module: &str, code: &str) ->
     uses.flat_map(paths).filter_map(file).filter(|used| used != module).collect()
 }
 
-/// What is left of the files when those that use none of the others are taken away, again and again: the circles, and the files
-/// that use them.
+/// Repeatedly removes the files that depend on no remaining file. What is left are the dependency cycles and the files
+/// that depend on them.
 fn circles(mut uses: BTreeMap<String, BTreeSet<String>>) -> BTreeMap<String, BTreeSet<String>> {
     loop {
         let left: BTreeSet<String> = uses.keys().cloned().collect();
@@ -285,7 +286,7 @@ fn circles(mut uses: BTreeMap<String, BTreeSet<String>>) -> BTreeMap<String, BTr
     }
 }
 
-/// Every rule that `text`, the module `module` of a crate with this table, breaks.
+/// The layering rules of `table` that are violated by `text`, the source of `module`.
 fn layering(table: &[(&str, &[&str])], module: &str, text: &str) -> Vec<String> {
     let Some((_, allowed)) = table.iter().find(|(name, _)| *name == module) else {
         return vec![format!("module `{module}` is not in the layering table")];
@@ -298,7 +299,7 @@ fn layering(table: &[(&str, &[&str])], module: &str, text: &str) -> Vec<String> 
 }
 
 #[test]
-fn modules_use_only_what_stands_below_them() {
+fn modules_use_only_lower_layers() {
     let mut broken = Vec::new();
     for (package, table) in [
         ("proto", PROTO),
@@ -338,7 +339,7 @@ fn layering_check_sees_a_broken_rule() {
     assert!(layering(WORKER, "operator", within).is_empty());
 }
 
-/// The modules of the planner without their tests, and their code.
+/// The source of each planner module, without its tests.
 fn planner() -> BTreeMap<String, String> {
     let folder = root().join("coordinator/src/planner");
     let module = |file: PathBuf| {
@@ -367,7 +368,7 @@ fn phases_of_the_planner_use_only_those_before_them() {
 }
 
 #[test]
-fn no_files_of_the_planner_use_each_other_in_a_circle() {
+fn planner_files_have_no_dependency_cycle() {
     let files = planner();
     let known: BTreeSet<String> = files.keys().cloned().collect();
     let used =
@@ -377,7 +378,7 @@ fn no_files_of_the_planner_use_each_other_in_a_circle() {
 }
 
 #[test]
-fn a_circle_is_seen_and_so_is_what_makes_it() {
+fn cycle_check_finds_a_cycle_and_its_cause() {
     let known: BTreeSet<String> = ["", "a", "a::b", "c"].map(String::from).into();
     let used = |module: &str, code: &str| files_used("crate::planner::", &known, module, code);
     let set = |modules: &[&str]| modules.iter().map(|module| module.to_string()).collect::<BTreeSet<_>>();
@@ -389,7 +390,7 @@ fn a_circle_is_seen_and_so_is_what_makes_it() {
 }
 
 #[test]
-fn packages_keep_away_from_what_they_must_not_know() {
+fn packages_avoid_forbidden_dependencies() {
     for (package, words) in FORBIDDEN {
         for file in sources(&root().join(package).join("src")) {
             let text = std::fs::read_to_string(&file).expect("readable");
@@ -403,7 +404,7 @@ fn packages_keep_away_from_what_they_must_not_know() {
 }
 
 #[test]
-fn every_file_says_what_it_is_and_leaves_nothing_lying_about() {
+fn every_file_has_a_doc_comment_and_no_leftovers() {
     let mut broken = Vec::new();
     for package in [
         "proto/src",
@@ -423,7 +424,7 @@ fn every_file_says_what_it_is_and_leaves_nothing_lying_about() {
             if !text.starts_with("//!") {
                 broken.push(format!("{name}: does not open with //!"));
             }
-            // Put together here, so that this file does not find itself.
+            // The macro names are assembled here, so that this file does not match itself.
             for word in ["dbg", "todo", "unimplemented"] {
                 if text.contains(&format!("{word}!(")) {
                     broken.push(format!("{name}: {word}! is left"));

@@ -1,4 +1,4 @@
-//! One request id leads from an answer to the record of changes, to the JSON log, and to the trace that a collector gets.
+//! One request id links an API response to the audit log, the JSON log, and the trace that a collector receives.
 
 use ef_tests::fleet::Place;
 use ef_tests::servers::http::{Answer, Http};
@@ -6,7 +6,7 @@ use ef_tests::wait::{self, PATIENCE};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 
-/// Submits a text over HTTP, and returns the id in the answer's header.
+/// Submits SQL over HTTP, and returns the request id from the response header.
 fn submit(address: &str, sql: &str) -> String {
     let body = json!({ "sql": sql, "name": "rooms" }).to_string();
     let mut socket = std::net::TcpStream::connect(address).expect("it listens");
@@ -18,7 +18,7 @@ fn submit(address: &str, sql: &str) -> String {
     answer.lines().find_map(|line| line.strip_prefix("x-request-id: ")).expect("the answer has an id").to_string()
 }
 
-/// The spans of the first trace of this kind that has a step of this name; the root is first.
+/// The spans of the first trace of this kind that has a step with this name, the root span first.
 fn trace(collector: &Http, kind: &str, step: &str) -> Vec<Value> {
     let found = wait::found(PATIENCE, || {
         let requests = collector.requests();
@@ -37,7 +37,7 @@ fn trace(collector: &Http, kind: &str, step: &str) -> Vec<Value> {
 
 #[test]
 fn request_id_is_in_answer_audit_log_and_trace() {
-    // The first request fails, and its traces come again.
+    // The collector fails the first request, so its traces must be sent again.
     let collector = Http::start(|before, _| Some(Answer::new(if before.is_empty() { 503 } else { 200 }, "{}")));
     let work = tempfile::tempdir().expect("a temporary directory");
     let mut place = Place::start(work.path(), &["--log-format", "json"]);

@@ -1,5 +1,5 @@
-//! The steps of docs/upgrade.md, with real processes: a service and a fleet go one version forth and back, a backup is restored,
-//! moved to another directory, and looked into beside the original.
+//! The steps of docs/upgrade.md with real processes: a service and a fleet are upgraded and rolled back, and a backup
+//! is restored, moved to another directory, and inspected beside the original.
 
 use ef_tests::ctl::Ctl;
 use ef_tests::process::{Host, Process, binary};
@@ -11,13 +11,13 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The program before the upgrade: `EDGEFLOW_RELEASED` names the `efctl` of an earlier release. Without it the steps are the
-/// same, and the program does not change.
+/// The binary before the upgrade: `EDGEFLOW_RELEASED` names the `efctl` of an earlier release. Without it the same
+/// steps run with the current binary.
 fn released() -> PathBuf {
     std::env::var_os("EDGEFLOW_RELEASED").map_or_else(|| binary("efctl"), PathBuf::from)
 }
 
-/// `efctl serve` at an address that it keeps, with paths below `work`.
+/// An `efctl serve` that keeps its address across restarts, with its paths under `work`.
 struct Service {
     ctl: Ctl,
     address: String,
@@ -30,7 +30,7 @@ impl Service {
         Service { ctl: Ctl::new(work, Host::loopback(), &address), address, process: None }
     }
 
-    /// Ends it as systemd does, if it runs, and starts this program over `data`.
+    /// Stops the service as systemd does, if it is running, and starts `program` on the data directory `data`.
     #[track_caller]
     fn start(&mut self, program: &Path, data: &str, flags: &[&str]) {
         self.stop();
@@ -60,7 +60,7 @@ impl Service {
         assert_eq!(ended.code(), Some(0), "{}", process.tail(20));
     }
 
-    /// Waits for one more checkpoint than there is.
+    /// Waits until the job has completed another checkpoint.
     #[track_caller]
     fn goes_on(&self, job: &str) {
         let last = self.ctl.wait_state(job, "RUNNING", PATIENCE)["last_checkpoint"].as_u64().expect("a number");
@@ -75,7 +75,7 @@ fn copy(work: &Path, from: &str, to: &str) {
     assert!(status.success(), "{status}");
 }
 
-/// How often each number of [`numbers`] was written. None may be missing.
+/// Counts how often each number of [`numbers`] was written, and asserts that none is missing.
 #[track_caller]
 pub fn written(kept: &Path) -> BTreeMap<u64, usize> {
     let mut times = BTreeMap::new();
@@ -111,7 +111,7 @@ fn backup_is_restored_and_moved_and_leaves_the_original_alone() {
     service.start(&program, "data", &[]);
     service.goes_on(&job);
 
-    // Looked into beside the original: each has checkpoints of its own.
+    // Inspect the backup beside the running original: each writes its own checkpoints.
     let beside = work.join("beside");
     std::fs::create_dir(&beside).expect("writable");
     copy(work, "backup", "beside/data");
@@ -125,7 +125,7 @@ fn backup_is_restored_and_moved_and_leaves_the_original_alone() {
     service.stop();
     assert!(written(&work.join("kept")).values().all(|times| *times == 1), "nothing has come twice so far");
 
-    // Restored, in another directory: what came since the backup is written once more.
+    // Restore the backup in another directory: rows since the backup are written again.
     std::fs::remove_dir_all(work.join("data")).expect("writable");
     std::fs::rename(work.join("backup"), work.join("moved")).expect("writable");
     service.start(&program, "moved", &[]);
@@ -136,7 +136,7 @@ fn backup_is_restored_and_moved_and_leaves_the_original_alone() {
 }
 
 #[test]
-fn cloud_and_site_go_one_version_forth_and_back() {
+fn cloud_and_site_upgrade_and_roll_back() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let at = |name: &str| {
         std::fs::create_dir(work.path().join(name)).expect("writable");

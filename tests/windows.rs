@@ -1,5 +1,5 @@
 //! Window queries beyond plain counts, against a naive recomputation: UNION ALL, windows over windows, the aggregate
-//! functions, joins of windows, and windows of the processing clock.
+//! functions, joins of windows, and processing-time windows.
 
 use ef_tests::Run;
 use ef_tests::events::{BASE_MS, timestamp};
@@ -89,7 +89,7 @@ fn check(query: &str, seed: u64, inputs: [&[Event]; 2], columns: &[&str], expect
 #[test]
 fn union_all_of_two_files_holds_the_rows_of_both() {
     let seed = seed();
-    // The second stream starts later: its file is over before the first one's middle is, or the other way round.
+    // The second stream starts later and is shorter, so the two files cover different time ranges.
     let a = events(seed, 8000, 5);
     let b: Vec<Event> = events(seed ^ 1, 3000, 5).into_iter().map(|e| Event { ts: e.ts + 30_000, ..e }).collect();
     let mut windows: BTreeMap<(u32, i64, i64), (usize, usize)> = BTreeMap::new();
@@ -213,7 +213,7 @@ fn window_joins_pair_the_rows_of_equal_windows() {
     let a = events(seed, 3000, 40);
     let b: Vec<Event> = events(seed ^ 1, 2000, 40).into_iter().map(|e| Event { ts: e.ts + 1000, ..e }).collect();
     let window = |e: &Event| start(e.ts, 1000);
-    // A key that is NULL pairs with nothing, as `value` is here.
+    // A NULL join key matches nothing; here `value` is such a key.
     let equal =
         |l: &Event, r: &Event| window(l) == window(r) && l.key == r.key && l.value.is_some() && l.value == r.value;
     let kept = |l: &Event, r: &Event| equal(l, r) && l.word < r.word;
@@ -289,7 +289,7 @@ fn processing_time_windows_hold_each_row_once() {
         assert_eq!(total("ids"), rows * (rows + 1) / 2);
         let windows: BTreeSet<(String, String)> =
             found.iter().map(|row| (row["window_start"].to_string(), row["window_end"].to_string())).collect();
-        // 1.5 seconds of rows: more than one window, and no two overlap.
+        // 1.5 seconds of rows must give more than one window, and no two may overlap.
         assert!(windows.len() > 1, "{windows:?}");
         let in_order: Vec<_> = windows.iter().collect();
         assert!(in_order.windows(2).all(|pair| pair[0].1 <= pair[1].0), "{windows:?}");

@@ -1,4 +1,4 @@
-//! Faults of jobs, of their servers and of the state store.
+//! Alerts for faults of jobs, of the servers that they connect to, and of the state store.
 
 use super::watch::{Watch, is_mended, mend, says};
 use ef_tests::fleet::Place;
@@ -53,7 +53,7 @@ fn hook(service: &Http) -> String {
 }
 
 #[test]
-fn faults_of_jobs_fire_their_alerts_and_end_with_their_mends() {
+fn job_faults_fire_alerts_and_fixes_resolve_them() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let place = Place::start(work.path(), &[]);
     let (Some(watch), ctl) = (watch(&place), &place.ctl) else { return };
@@ -122,7 +122,7 @@ fn faults_of_jobs_fire_their_alerts_and_end_with_their_mends() {
     is_mended(ctl, "slow", &["bottleneck"]);
 }
 
-/// Prometheus's own linter accepts the page.
+/// Checks that Prometheus's own linter accepts the metrics endpoint's output.
 fn check_metrics(place: &Place) {
     let mut promtool = Command::new("promtool")
         .args(["check", "metrics"])
@@ -137,7 +137,7 @@ fn check_metrics(place: &Place) {
 }
 
 #[test]
-fn lost_store_and_deleted_bucket_fire_their_alerts_and_end_with_their_mends() {
+fn lost_store_and_deleted_bucket_fire_alerts_and_fixes_resolve_them() {
     let (work, mut store) = (tempfile::tempdir().expect("a temporary directory"), s3::Server::start());
     let mut place = Place::start(work.path(), &[]);
     place.environment.extend(store.environment().map(|(key, value)| (key.to_string(), value.to_string())));

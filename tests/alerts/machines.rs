@@ -1,4 +1,4 @@
-//! Faults of workers, sites, certificates, tokens and disks.
+//! Alerts for faults of workers, sites, certificates, tokens and disks.
 
 use super::watch::{Watch, is_mended, mend, says};
 use ef_tests::Run;
@@ -12,7 +12,7 @@ use ef_tests::seed::seed;
 use serde_json::json;
 
 #[test]
-fn faults_of_members_fire_their_alerts_and_end_with_their_mends() {
+fn member_faults_fire_alerts_and_fixes_resolve_them() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let mut options = Options { tls: true, certificate_life: Some("20s".into()), ..Options::patient(2) };
     options.workers[1].flags = vec!["--test-version".into(), "0.0.9".into()];
@@ -33,7 +33,7 @@ fn faults_of_members_fire_their_alerts_and_end_with_their_mends() {
     cluster.restart(Who::Worker(1));
     is_mended(&cluster, "w2", &["0.0.9"]);
 
-    // The token of w1 is used up.
+    // The join token of w1 has already been used.
     let (token, address) = (work.path().join("token-w1").display().to_string(), cluster.url().replace("http://", ""));
     let stranger = ["--join", &token, &address, "--id", "w3", "--data-dir", "data-w3"];
     let calls = std::thread::scope(|scope| {
@@ -61,7 +61,7 @@ fn faults_of_members_fire_their_alerts_and_end_with_their_mends() {
 }
 
 #[test]
-fn cut_site_fires_its_alerts_and_ends_with_its_link() {
+fn disconnected_site_fires_alerts_until_link_is_restored() {
     let fleet = Fleet::start(seed(), &["plant-a"]);
     let Some(watch) =
         Watch::start(json!([{ "job_name": "edgeflow", "static_configs": [{ "targets": [fleet.cloud.http()] }] }]))
@@ -87,7 +87,7 @@ fn cut_site_fires_its_alerts_and_ends_with_its_link() {
 }
 
 #[test]
-fn full_disk_fires_its_alerts_and_ends_with_room() {
+fn full_disk_fires_alerts_until_space_is_freed() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let disk = match Disk::new(&work.path().join("data"), 256) {
         Ok(disk) => disk,

@@ -1,4 +1,4 @@
-//! A Prometheus with the shipped rules, whose minutes are seconds, and the checks of one fault.
+//! Runs Prometheus with the shipped alert rules, with minutes shortened to seconds, and checks alerts and findings.
 
 use ef_tests::ctl::Ctl;
 use ef_tests::servers::prometheus::Prometheus;
@@ -15,7 +15,7 @@ pub fn deploy(folder: &str) -> PathBuf {
 
 pub struct Watch(pub Prometheus);
 
-/// Asks less often than [`wait::found`]: each look is a process or a query.
+/// Like [`wait::found`], but polls less often: each poll starts a process or runs a query.
 fn slowly<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
     wait::found(PATIENCE, || {
         let found = look();
@@ -38,7 +38,7 @@ impl Watch {
         self.0.query(r#"ALERTS{alertstate="firing"}"#).into_iter().map(|series| series["metric"].clone()).collect()
     }
 
-    /// Waits until the alert fires with a label of this value. Empty: with any.
+    /// Waits until `alert` fires with a label whose value is `about`. An empty `about` matches any labels.
     #[track_caller]
     pub fn fires(&self, alert: &str, about: &str) {
         let is_it = |labels: &Value| {
@@ -48,7 +48,7 @@ impl Watch {
         assert!(fired.is_some(), "{alert} does not fire for `{about}`: {:#?}", self.firing());
     }
 
-    /// Waits until each query of a board has an answer.
+    /// Waits until each query of a dashboard returns data.
     #[track_caller]
     pub fn answers(&self, board: &str, job: &str, is_wanted: impl Fn(&str) -> bool) {
         let board: Value =
@@ -65,7 +65,7 @@ impl Watch {
     }
 }
 
-/// The finding of `efctl why` about this name that has these words. The page shows the same list.
+/// Returns the finding of `efctl why` for `name` that contains `words`. The web UI shows the same list.
 fn finding(ctl: &Ctl, name: &str, words: &[&str]) -> Option<Option<Value>> {
     let found = ctl.try_json(&["why"])?;
     let says =
@@ -84,7 +84,7 @@ pub fn says(ctl: &Ctl, name: &str, words: &[&str]) -> Vec<String> {
     serde_json::from_value(found["commands"].clone()).expect("texts")
 }
 
-/// Runs the command of a finding that has this word.
+/// Runs the suggested command that contains `word`.
 #[track_caller]
 pub fn mend(ctl: &Ctl, commands: &[String], word: &str, file: &str) {
     let command =
@@ -92,7 +92,7 @@ pub fn mend(ctl: &Ctl, commands: &[String], word: &str, file: &str) {
     ctl.efctl(&command.replace("FILE", file).split(' ').skip(1).collect::<Vec<_>>()).success();
 }
 
-/// Waits until no finding about this name has these words.
+/// Waits until no finding for `name` contains `words`.
 #[track_caller]
 pub fn is_mended(ctl: &Ctl, name: &str, words: &[&str]) {
     let gone = slowly(|| finding(ctl, name, words)?.is_none().then_some(()));

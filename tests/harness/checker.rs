@@ -1,9 +1,9 @@
-//! Whether every row counted exactly once: what a job has written, against a plain recomputation from its input.
+//! Checks that every row counted exactly once, by comparing a job's output with a naive recomputation from its input.
 //!
-//! (a) the ids in `echo` are those of the input, once; (b) within one partition they come in order; (c) the sums of each
-//! key and every window have the values of the recomputation; (d) each window comes once; (g) the object store holds
-//! what the retained checkpoints need and nothing else; (h) nothing that is not committed can be seen. The letters are
-//! those of the protocol notes. A checker that sees nothing proves nothing: `tests` feeds it every kind of fault.
+//! (a) `echo` has each input id once; (b) the ids of a partition are in order; (c) the sums of each key and every
+//! window equal the recomputation; (d) each window is emitted once; (g) the object store holds only what the retained
+//! checkpoints need; (h) no uncommitted output is visible. The letters are those of the protocol notes. To prove that
+//! the checker detects faults, `tests` feeds it every kind.
 
 mod findings;
 pub mod output;
@@ -28,13 +28,13 @@ pub struct Outputs {
     pub windows: Output,
 }
 
-/// How much there was to check.
+/// The amounts of output that were checked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Checked {
     pub rows: usize,
     pub changes: usize,
     pub windows: usize,
-    /// Hidden files that attempts left which came to nothing. They are no harm; a run without faults leaves none.
+    /// Number of hidden files left by failed attempts. They are harmless; a run without faults leaves none.
     pub leftovers: usize,
 }
 
@@ -51,18 +51,18 @@ impl Outputs {
         [&mut self.echo, &mut self.sums, &mut self.windows]
     }
 
-    /// To be said when one job has ended and before another one goes on from its savepoint: what comes is in order
-    /// behind what is there.
+    /// Call this after one job has ended and before another resumes from its savepoint: later output is ordered after
+    /// the existing output.
     pub fn next_generation(&mut self) {
         self.all_mut().into_iter().for_each(Output::next_generation);
     }
 
-    /// Rows of `echo` that can be seen so far. Files that were counted are not read again.
+    /// Number of rows of `echo` that are visible so far. Files that were already counted are not read again.
     pub fn rows_visible(&mut self) -> usize {
         self.echo.rows_visible()
     }
 
-    /// All of it against the input, once the job has ended. Err: the first differences, and the seed.
+    /// Checks all output against the input, once the job has ended. The error has the first differences and the seed.
     pub fn check(&mut self, seed: u64, input: &[Row]) -> Result<Checked, String> {
         let mut findings = Findings::default();
         let mut read = |output: &mut Output| output.read(&mut findings);
@@ -77,12 +77,12 @@ impl Outputs {
     }
 }
 
-/// `a/3/17`: how a row is named in what is told.
+/// Formats a row's id for failure messages, such as `a/3/17`.
 fn id(source: &str, partition: u64, seq: u64) -> String {
     format!("{source}/{partition}/{seq}")
 }
 
-/// (a) and (b): every row once, unchanged, in the order of its partition.
+/// Checks (a) and (b): every row appears once, unchanged, in the order of its partition.
 pub fn check_echo(input: &[Row], parts: &[Part], findings: &mut Findings) -> usize {
     struct Expected<'a> {
         row: &'a Row,
@@ -96,7 +96,7 @@ pub fn check_echo(input: &[Row], parts: &[Part], findings: &mut Findings) -> usi
             (id, Expected { row, found: 0 })
         })
         .collect();
-    // Of each partition: the last seq, and the part that it came in.
+    // Per partition: the last `seq`, and the output part that contained it.
     let mut reached: HashMap<(String, u64), (u64, &Part)> = HashMap::new();
     for (part, line, row) in &all {
         let text = |key: &str| row[key].as_str().unwrap_or_default();
@@ -134,7 +134,7 @@ pub fn check_echo(input: &[Row], parts: &[Part], findings: &mut Findings) -> usi
     all.len()
 }
 
-/// (c), first half: the changes of each key fit onto each other, and add up to its count and sum.
+/// Checks the first half of (c): the changes of each key form a consistent changelog that ends at its count and sum.
 pub fn check_sums(input: &[Row], parts: &[Part], findings: &mut Findings) -> usize {
     let mut expected: BTreeMap<String, (i64, i64)> = BTreeMap::new();
     for row in input {
@@ -142,7 +142,7 @@ pub fn check_sums(input: &[Row], parts: &[Part], findings: &mut Findings) -> usi
         *sum = (sum.0 + 1, sum.1 + row.amount);
     }
     let mut found: BTreeMap<String, (i64, i64)> = BTreeMap::new();
-    // The highest count a key has had: it only grows.
+    // The highest count of each key so far; it must only grow.
     let mut reached: HashMap<String, i64> = HashMap::new();
     let all = objects(parts, findings);
     for (part, line, change) in &all {
@@ -174,10 +174,10 @@ pub fn check_sums(input: &[Row], parts: &[Part], findings: &mut Findings) -> usi
     all.len()
 }
 
-/// Count, sum, least and greatest amount of one window of one key.
+/// Count, sum, minimum and maximum amount of one window of one key.
 type Window = (i64, i64, i64, i64);
 
-/// (c), second half, and (d): every window once, with the values that a plain recomputation has.
+/// Checks the second half of (c), and (d): every window appears once, with the values of a naive recomputation.
 pub fn check_windows(input: &[Row], parts: &[Part], findings: &mut Findings) -> usize {
     let mut expected: BTreeMap<(String, String), Window> = BTreeMap::new();
     for row in input {
@@ -226,7 +226,7 @@ fn compare<K: Ord + std::fmt::Debug, V: PartialEq + std::fmt::Debug>(
     }
 }
 
-/// Every line of all parts as JSON, with its part and its number from 1.
+/// Parses every line of all parts as JSON, and returns it with its part and 1-based line number.
 fn objects<'a>(parts: &'a [Part], findings: &mut Findings) -> Vec<(&'a Part, usize, Value)> {
     let mut all = Vec::new();
     for part in parts {

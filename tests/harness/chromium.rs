@@ -1,4 +1,4 @@
-//! Chromium without a window, as a user who opens a page. It reaches this machine only, and its profile is new each time.
+//! Headless Chromium that opens a page as a user would. It can reach only this machine, and starts with a new profile each time.
 
 use crate::missing::missing;
 use crate::process::Process;
@@ -7,12 +7,12 @@ use crate::wait::{self, PATIENCE};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// `evil.example` is a name of this machine to it, and all other names lead nowhere.
+/// Chromium's flags. `evil.example` resolves to this machine, and all other host names fail to resolve.
 const FLAGS: [&str; 12] = [
     "--headless",
     "--disable-gpu",
     "--no-first-run",
-    // Root has no sandbox, nor has a container; the pages are the tests' own.
+    // The sandbox does not work as root or in a container; only the tests' own pages are opened.
     "--no-sandbox",
     "--no-proxy-server",
     "--disable-background-networking",
@@ -29,19 +29,19 @@ pub struct Chromium {
 }
 
 impl Chromium {
-    /// None, and `what` is said not to have run, where the machine has none.
+    /// Finds Chromium. If it is not installed, reports the test `what` as skipped and returns None.
     #[track_caller]
     pub fn find(what: &str) -> Option<Chromium> {
         let program = programs::find("chromium", "chromium").map_err(|lack| missing(what, &lack)).ok()?;
         Some(Chromium { program })
     }
 
-    /// The program and its flags, for a script that drives it.
+    /// The executable and its flags, for a script that drives the browser.
     pub fn launch(&self) -> Vec<String> {
         std::iter::once(self.program.display().to_string()).chain(FLAGS.map(String::from)).collect()
     }
 
-    /// Opens the page and closes it once `look` has found something. `home`: a directory for what the browser keeps.
+    /// Opens the page, and closes it once `look` returns a value. `home`: a directory for the browser's profile.
     #[track_caller]
     pub fn visit<T>(&self, home: &Path, url: &str, mut look: impl FnMut() -> Option<T>) -> T {
         let profile = tempfile::tempdir_in(home).expect("the test's own directory is writable");
@@ -51,7 +51,7 @@ impl Chromium {
         let mut browser = Process::start("chromium", command, home).unwrap_or_else(|e| panic!("{e:#}"));
         let found = wait::found(PATIENCE, || look().map(Some).or_else(|| browser.ended().map(|_| None))).flatten();
         if browser.ended().is_none() {
-            // Asked to end, it ends its own processes as well.
+            // On SIGTERM the browser also stops its child processes.
             browser.signal(libc::SIGTERM);
             wait::until(PATIENCE, || browser.ended().is_some());
         }

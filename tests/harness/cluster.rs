@@ -1,9 +1,9 @@
-//! A cluster of real processes: one coordinator and any number of workers, on loopback or in network namespaces; or one
-//! `efctl serve`, which is all of it.
+//! A cluster of real processes: one coordinator and any number of workers, on loopback or in network namespaces; or a
+//! single `efctl serve` that is both.
 //!
-//! A process that is restarted keeps its data directory and its ports, as a service on a host does. All of them run in
-//! the test's directory, so that relative paths in SQL mean the same to each. When the test fails, what they said last
-//! is printed.
+//! A restarted process keeps its data directory and its ports, as a service on a host does. All processes run in the
+//! test's directory, so that relative paths in SQL mean the same to each. When the test fails, the end of their logs is
+//! printed.
 
 use crate::ctl::Ctl;
 use crate::following::placement;
@@ -18,28 +18,28 @@ use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The coordinator's data directory, in the test's.
+/// The coordinator's data directory, relative to the test's directory.
 const COORDINATOR_DATA: &str = "data-coordinator";
 
-/// Lines of each process that a failed test shows.
+/// Number of log lines per process that a failed test prints.
 const TAIL_LINES: usize = 40;
 
-/// Where the cluster keeps checkpoints.
+/// Where the cluster stores checkpoints.
 #[derive(Clone, Debug)]
 pub enum StateAt {
     /// `state` in the test's directory.
     Directory,
     S3 {
         url: String,
-        /// For coordinator and workers.
+        /// Environment variables for the coordinator and the workers.
         environment: Vec<(String, String)>,
-        /// Where the objects below the URL lie as files.
+        /// The local directory that holds the objects under the URL.
         files: PathBuf,
     },
 }
 
 impl StateAt {
-    /// `prefix` of the server's bucket. The job's SQL needs [`Server::options`] as well.
+    /// Stores state under `prefix` in the server's bucket. The job's SQL also needs [`Server::options`].
     pub fn in_s3(server: &Server, prefix: &str) -> StateAt {
         let environment = server.environment().map(|(key, value)| (key.to_string(), value.to_string())).to_vec();
         StateAt::S3 { url: format!("s3://{BUCKET}/{prefix}"), environment, files: server.file(prefix) }
@@ -62,15 +62,15 @@ pub struct WorkerOptions {
     pub slots: u32,
     pub memory: String,
     pub host: Host,
-    /// Proxies before its data port and between it and the coordinator; only on loopback.
+    /// Whether to put proxies in front of the worker's data port and on its connection to the coordinator. Only on loopback.
     pub linked: bool,
-    /// None: below the test's directory.
+    /// The worker's data directory. None: a subdirectory of the test's directory.
     pub data_dir: Option<PathBuf>,
     pub flags: Vec<String>,
 }
 
 impl WorkerOptions {
-    /// Two slots in the cloud.
+    /// A worker with two slots in the cloud tier.
     pub fn new(id: &str) -> WorkerOptions {
         WorkerOptions {
             id: id.into(),
@@ -93,17 +93,17 @@ pub struct Options {
     pub state: StateAt,
     pub heartbeat_interval: String,
     pub heartbeat_timeout: String,
-    /// The coordinator's.
+    /// The coordinator's host.
     pub host: Host,
     pub flags: Vec<String>,
-    /// Some: the coordinator is `efctl serve`, and this its own worker, of which slots and memory count.
+    /// If set, the coordinator is `efctl serve` and this is its built-in worker. Only slots and memory are used.
     pub serve: Option<WorkerOptions>,
-    /// TLS and logins also on loopback: workers join by a token, and `efctl` comes as the owner of the coordinator's data
-    /// directory.
+    /// Whether to use TLS and logins even on loopback: workers join with a token, and `efctl` authenticates as the
+    /// owner of the coordinator's data directory.
     pub tls: bool,
     /// How long certificates are valid, as in `6s`.
     pub certificate_life: Option<String>,
-    /// Of the proxies' jitter.
+    /// Seed of the proxies' jitter.
     pub seed: u64,
 }
 
@@ -129,13 +129,13 @@ impl Options {
         Options { serve: Some(WorkerOptions::new("own")), ..Options::workers(0) }
     }
 
-    /// The same, for a test that nothing may disturb: a worker that has had no processor for a while is not lost.
+    /// Like `workers`, with a long heartbeat timeout, so that a worker that is starved of CPU is not declared lost.
     pub fn patient(count: usize) -> Options {
         Options { heartbeat_timeout: "20s".into(), ..Options::workers(count) }
     }
 }
 
-/// One process of the cluster, workers by their number in the order they were added.
+/// Identifies one process of the cluster. Workers are numbered in the order they were added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Who {
     Coordinator,
@@ -144,15 +144,15 @@ pub enum Who {
 
 /// The proxies of a linked worker.
 pub struct Links {
-    /// Between this worker, which dials, and the coordinator.
+    /// Proxy for the connection from this worker to the coordinator.
     pub control: Proxy,
-    /// Between the other workers, which dial, and this one.
+    /// Proxy for the connections from other workers to this worker.
     pub data: Proxy,
 }
 
 struct Worker {
     options: WorkerOptions,
-    /// None while it is down.
+    /// None while the worker is down.
     process: Option<Process>,
     port: u16,
     links: Option<Links>,
@@ -167,7 +167,7 @@ pub struct Cluster {
     _permit: Permit,
 }
 
-/// All that `efctl` can ask.
+/// Makes all `efctl` calls of `Ctl` available on the cluster.
 impl Deref for Cluster {
     type Target = Ctl;
 
@@ -198,7 +198,7 @@ impl Cluster {
         std::fs::create_dir_all(directory.join("logs")).expect("the test's own directory is writable");
         let ports = match options.host.ip.is_loopback() {
             true => Ports { grpc: free_port(), http: free_port() },
-            // Alone in its namespace.
+            // Fixed ports are safe: the coordinator is alone in its network namespace.
             false => Ports { grpc: 7070, http: 7071 },
         };
         let workers = std::mem::take(&mut options.workers);
@@ -211,7 +211,7 @@ impl Cluster {
         let mut cluster = Cluster { ctl, options, coordinator: None, ports, workers: Vec::new(), _permit: permit };
         cluster.restart(Who::Coordinator);
         if tls {
-            // It makes the tokens.
+            // The coordinator must be ready to create the workers' join tokens.
             cluster.await_ready(Who::Coordinator);
         }
         for options in workers {
@@ -224,7 +224,7 @@ impl Cluster {
         SocketAddr::from((self.options.host.ip, self.ports.http))
     }
 
-    /// The directory, or the folder that stands for the URL, below which all checkpoints lie.
+    /// The local directory that contains all checkpoints; for S3, the folder that backs the URL.
     pub fn state_files(&self) -> PathBuf {
         match &self.options.state {
             StateAt::Directory => self.directory.join("state"),
@@ -232,13 +232,13 @@ impl Cluster {
         }
     }
 
-    /// Where the coordinator keeps checkpoints from its next start on.
+    /// Sets where the coordinator stores checkpoints from its next start.
     pub fn set_state(&mut self, state: StateAt) {
         self.ctl.environment = state.environment().to_vec();
         self.options.state = state;
     }
 
-    /// What lies in the store of one job.
+    /// The directory of one job's files in the state store.
     pub fn job_files(&self, job: &str) -> PathBuf {
         self.state_files().join("jobs").join(job)
     }
@@ -262,7 +262,7 @@ impl Cluster {
         self.workers[worker].links.as_ref().expect("the worker was started with `linked`")
     }
 
-    /// Starts one more; it may not be ready yet.
+    /// Starts another worker and returns its index, without waiting until it is ready.
     #[track_caller]
     pub fn add_worker(&mut self, options: WorkerOptions) -> usize {
         assert!(self.workers.iter().all(|worker| worker.options.id != options.id), "worker ids are unique");
@@ -290,11 +290,11 @@ impl Cluster {
         self.directory.join(format!("token-{worker}"))
     }
 
-    /// Starts it (again), on its port and data directory. Does not wait until it is ready.
+    /// Starts or restarts the process with the same port and data directory. Does not wait until it is ready.
     #[track_caller]
     pub fn restart(&mut self, who: Who) {
         assert!(!self.is_up(who), "{who:?} is running");
-        // One that ended by itself is still to be reaped.
+        // A process that has already exited must still be reaped.
         self.kill(who);
         let (name, command) = match who {
             Who::Coordinator => ("coordinator", self.coordinator_command()),
@@ -376,12 +376,12 @@ impl Cluster {
         command
     }
 
-    /// The flags of a worker from its next start on.
+    /// Sets a worker's flags for its next start.
     pub fn set_flags(&mut self, worker: usize, flags: &[&str]) {
         self.workers[worker].options.flags = flags.iter().map(|flag| flag.to_string()).collect();
     }
 
-    /// Waits for its `ready` line: the coordinator takes calls then, a worker has been welcomed.
+    /// Waits for the process's `ready` line: the coordinator then accepts requests, and a worker is registered.
     #[track_caller]
     pub fn await_ready(&mut self, who: Who) {
         let ports = self.ports;
@@ -411,17 +411,17 @@ impl Cluster {
         }
     }
 
-    /// Started, and neither killed by the test nor ended by itself.
+    /// Whether the process was started and has neither been killed nor exited.
     pub fn is_up(&mut self, who: Who) -> bool {
         self.process_mut(who).is_some_and(|process| process.ended().is_none())
     }
 
-    /// It has said so since its last start. Does not wait.
+    /// Whether the process has printed its `ready` line since its last start. Does not wait.
     pub fn is_ready(&self, who: Who) -> bool {
         self.process(who).is_some_and(|process| process.is_ready())
     }
 
-    /// kill -9.
+    /// Kills the process with SIGKILL.
     pub fn kill(&mut self, who: Who) {
         match who {
             Who::Coordinator => drop(self.coordinator.take()),
@@ -434,7 +434,7 @@ impl Cluster {
         self.process(who).unwrap_or_else(|| panic!("{who:?} is not running")).signal(signal);
     }
 
-    /// SIGSTOP: it stands still, its connections stay open, and it does not know.
+    /// Suspends the process with SIGSTOP. Its connections stay open, and it does not notice the pause.
     #[track_caller]
     pub fn freeze(&self, who: Who) {
         self.signal(who, libc::SIGSTOP);
@@ -445,7 +445,7 @@ impl Cluster {
         self.signal(who, libc::SIGCONT);
     }
 
-    /// SIGTERM, and its exit code once it has ended; None: not in time, or by a signal.
+    /// Sends SIGTERM and returns the exit code. None if the process did not exit in time, or was killed by a signal.
     #[track_caller]
     pub fn terminate(&mut self, who: Who) -> Option<i32> {
         self.signal(who, libc::SIGTERM);
@@ -455,19 +455,19 @@ impl Cluster {
         code
     }
 
-    /// The number of a worker that runs tasks of this job; None while nobody does, or nobody answers.
+    /// The index of a worker that runs tasks of this job; None if there is none or the coordinator does not respond.
     pub fn busy_worker(&self, job: &str) -> Option<usize> {
         let placed = placement(&self.try_json(&["describe", "job", job])?);
         let runs = |id: &str| placed.iter().any(|(_, workers)| workers.iter().any(|worker| worker == id));
         (0..self.workers()).find(|n| runs(self.worker_id(*n)))
     }
 
-    /// Names of its threads; those of tasks begin with the name of their first operator.
+    /// Names of the process's threads. A task thread's name begins with the name of its first operator.
     pub fn threads(&self, who: Who) -> Vec<String> {
         self.process(who).map(Process::threads).unwrap_or_default()
     }
 
-    /// The last lines of what all processes said.
+    /// The last log lines of all processes.
     pub fn tails(&self) -> String {
         let all = self.coordinator.iter().chain(self.workers.iter().filter_map(|worker| worker.process.as_ref()));
         all.map(|process| process.tail(TAIL_LINES)).collect()
@@ -482,7 +482,7 @@ impl Drop for Cluster {
     }
 }
 
-/// A port on loopback that nobody listens on: see [`ports`].
+/// An unused port on loopback: see [`ports`].
 fn free_port() -> u16 {
     ports::free(1)[0]
 }

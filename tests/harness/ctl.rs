@@ -1,4 +1,4 @@
-//! `efctl` against a coordinator: every call is a process, as a user's is, and what it answers is its JSON.
+//! Runs `efctl` against a coordinator: every call starts a process, as for a user, and its JSON output is parsed.
 
 use crate::process::Host;
 use crate::wait::{self, PATIENCE};
@@ -8,22 +8,22 @@ use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A query that takes longer is one to a coordinator that is away.
+/// A query that takes longer than this means that the coordinator is unreachable.
 const QUERY_LIMIT: Duration = Duration::from_secs(10);
 
-/// States in which a job stays.
+/// The terminal states of a job.
 const ENDED: [&str; 3] = ["FINISHED", "CANCELLED", "FAILED"];
 
-/// One coordinator, whatever program it is in, and the directory in which `efctl` is called.
+/// Runs `efctl` commands in one working directory against one coordinator, whichever binary hosts it.
 pub struct Ctl {
     pub(crate) directory: PathBuf,
     url: String,
-    /// What `efctl` is told to use.
+    /// The coordinator address that is passed to `efctl`.
     pub(crate) coordinator: String,
     host: Host,
     /// Environment variables of each call.
     pub(crate) environment: Vec<(String, String)>,
-    /// So far; each has files of its own.
+    /// Number of calls so far; each call has its own output files.
     calls: Cell<u64>,
 }
 
@@ -36,7 +36,7 @@ impl Ctl {
         Ctl { directory, url, coordinator, host, environment: Vec::new(), calls: Cell::new(0) }
     }
 
-    /// As the owner of a coordinator's data directory, through the socket in it.
+    /// Connects as the owner of a coordinator's data directory, through the Unix socket in that directory.
     pub fn owner(directory: &Path, data_dir: &Path) -> Ctl {
         Ctl { coordinator: data_dir.display().to_string(), ..Ctl::new(directory, Host::loopback(), "") }
     }
@@ -45,7 +45,7 @@ impl Ctl {
         &self.directory
     }
 
-    /// The coordinator's own address, past all proxies.
+    /// The coordinator's own address, bypassing all proxies.
     pub fn url(&self) -> &str {
         &self.url
     }
@@ -57,18 +57,18 @@ impl Ctl {
         let run = Run::on(&self.host, &self.directory, args)
             .env("EFCTL_COORDINATOR", &self.coordinator)
             .output(file("out"), file("err"));
-        // Other machines are only spoken to without encryption when one says so.
+        // `efctl` connects to other machines without encryption only with `--insecure`.
         let run = if self.host.ip.is_loopback() { run } else { run.arg("--insecure") };
         self.environment.iter().fold(run, |run, (key, value)| run.env(key, value))
     }
 
-    /// `efctl ARGS…`, to its end.
+    /// Runs `efctl ARGS…` to completion.
     #[track_caller]
     pub fn efctl(&self, args: &[&str]) -> Done {
         self.call(args).done()
     }
 
-    /// `efctl ARGS…`, started.
+    /// Starts `efctl ARGS…` without waiting for it.
     #[track_caller]
     pub fn efctl_started(&self, args: &[&str]) -> Running {
         self.call(args).start().expect("efctl starts")
@@ -97,12 +97,12 @@ impl Ctl {
         }
     }
 
-    /// None: the coordinator does not answer. The same below.
+    /// Lists the jobs. Like the following methods, returns None if the coordinator does not respond.
     pub fn jobs(&self) -> Option<Vec<Value>> {
         self.list(&["get", "jobs"])
     }
 
-    /// The job of this id, or of this name.
+    /// The job with this id or name.
     pub fn job(&self, job: &str) -> Option<Value> {
         self.jobs()?.into_iter().rev().find(|row| row["id"] == job || row["name"] == job)
     }
@@ -123,7 +123,7 @@ impl Ctl {
         self.list(&["get", "savepoints", job])
     }
 
-    /// Waits until the job is in this state and gives its row; panics when it has ended in another one.
+    /// Waits until the job is in `state` and returns its row. Panics if the job has ended in another state.
     #[track_caller]
     pub fn wait_state(&self, job: &str, state: &str, limit: Duration) -> Value {
         self.wait_job(job, state, limit, |row| row["state"] == state)
@@ -152,7 +152,7 @@ impl Ctl {
         }
     }
 
-    /// `efctl submit` of this text; the job's id. The file is `<name>.sql`, which names the job.
+    /// Submits `sql` with `efctl submit` and returns the job's id. The file is `<name>.sql`, which names the job.
     #[track_caller]
     pub fn submit(&self, name: &str, sql: &str, args: &[&str]) -> String {
         let file = self.write_sql(name, sql);
@@ -161,7 +161,7 @@ impl Ctl {
         submitted_job(&done.stdout).unwrap_or_else(|| panic!("no job in the answer to submit: {}", done.stdout))
     }
 
-    /// Writes `<name>.sql` for a call that takes a file; its name.
+    /// Writes `<name>.sql` for a command that takes a file, and returns the file name.
     pub fn write_sql(&self, name: &str, sql: &str) -> String {
         let file = format!("{name}.sql");
         std::fs::write(self.directory.join(&file), sql).expect("the test's own directory is writable");
@@ -176,7 +176,7 @@ impl Ctl {
         self.wait_state(job, "FINISHED", PATIENCE);
     }
 
-    /// Stops the job with a savepoint; the savepoint's id.
+    /// Stops the job with a savepoint and returns the savepoint's id.
     #[track_caller]
     pub fn stop_with_savepoint(&self, job: &str) -> String {
         let done = self.efctl(&["stop", job, "--savepoint", "--force", "--wait"]);
@@ -187,7 +187,7 @@ impl Ctl {
     }
 }
 
-/// The id in what submit answers: `job ID (NAME) submitted`.
+/// Extracts the job id from the output of `efctl submit`: `job ID (NAME) submitted`.
 pub fn submitted_job(stdout: &str) -> Option<String> {
     let line = stdout.lines().find(|line| line.ends_with(" submitted"))?;
     line.strip_prefix("job ")?.split(' ').next().map(String::from)

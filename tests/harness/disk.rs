@@ -1,5 +1,5 @@
-//! A small disk of its own for one worker, so that it can be full: a tmpfs. Needs root; where it cannot be mounted
-//! [`Disk::new`] says so. What a killed run left mounted is taken away by the next one, by the pid in the device's name.
+//! A small tmpfs for one worker, so that a test can fill it. Needs root; [`Disk::new`] returns an error if it cannot be
+//! mounted. Mounts left by a killed run are removed by the next run, which finds them by the pid in the device name.
 
 use crate::missing::is_root;
 use std::ffi::CString;
@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 const DEVICE: &str = "ef-test-disk-";
-/// The name of what fills the disk.
+/// Name of the file that fills the disk.
 pub(crate) const FILL: &str = "fill";
 
 pub struct Disk {
@@ -17,7 +17,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Mounts `megabytes` at `directory`, which is made. Err: why it cannot be.
+    /// Creates `directory` and mounts a tmpfs of `megabytes` there, or returns why that failed.
     pub fn new(directory: &Path, megabytes: u32) -> Result<Disk, String> {
         if !is_root() {
             return Err("a disk of its own needs root: run the tests as root".into());
@@ -47,25 +47,25 @@ impl Disk {
         &self.directory
     }
 
-    /// Takes all that is free.
+    /// Uses up all free space.
     pub fn fill(&self) {
         let file = OpenOptions::new().create(true).append(true).open(self.directory.join(FILL));
-        // With no room for a name it is full already.
+        // If the file cannot even be created, the disk is already full.
         let Ok(mut file) = file else { return };
         let mut piece = vec![0u8; 64 << 10];
         while !piece.is_empty() {
             match file.write(&piece) {
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                // Down to the last block.
+                // Retry with smaller writes until the last block is used.
                 Err(_) => piece.truncate(piece.len() / 2),
             }
         }
     }
 
-    /// Gives it back.
+    /// Frees the space that `fill` used.
     pub fn free(&self) {
-        // It may not be full.
+        // The file does not exist if the disk was not filled.
         let _ = std::fs::remove_file(self.directory.join(FILL));
     }
 }
@@ -76,14 +76,14 @@ impl Drop for Disk {
     }
 }
 
-/// Takes it away also while somebody has files open on it.
+/// Unmounts the disk, even while files on it are open.
 fn unmount(directory: &Path) {
     let directory = text(directory.as_os_str().as_bytes());
     // SAFETY: the pointer is to a string that ends with a zero byte and lives until the call has returned.
     unsafe { libc::umount2(directory.as_ptr(), libc::MNT_DETACH) };
 }
 
-/// Takes away the disks of processes that are gone.
+/// Unmounts the disks of test processes that no longer exist.
 pub fn sweep() {
     for (pid, directory) in mounted() {
         if !Path::new(&format!("/proc/{pid}")).exists() {
@@ -92,7 +92,7 @@ pub fn sweep() {
     }
 }
 
-/// Our disks: whose, and where.
+/// The mounted test disks: the owner's pid and the mount point.
 fn mounted() -> Vec<(u32, PathBuf)> {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     let of = |line: &str| {
@@ -113,7 +113,7 @@ mod tests {
     use crate::missing::missing;
 
     #[test]
-    fn full_disk_takes_nothing_until_it_is_freed_and_goes_when_dropped() {
+    fn full_disk_rejects_writes_until_freed_and_is_unmounted_on_drop() {
         let work = tempfile::tempdir().expect("a temporary directory");
         let disk = match Disk::new(&work.path().join("disk"), 2) {
             Ok(disk) => disk,

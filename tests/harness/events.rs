@@ -1,4 +1,4 @@
-//! Seeded test data of our own: sensor readings, and a small auction with persons, auctions and bids.
+//! Seeded test data: sensor readings, and a small auction with persons, auctions and bids.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -59,7 +59,8 @@ pub enum Event {
     Bid { auction: i64, bidder: i64, price: i64, ts: i64 },
 }
 
-/// A small auction: of 20 events 1 person, 2 auctions, 17 bids; out of order by less than 2 s; a gap in the middle.
+/// Generates a small auction: per 20 events 1 person, 2 auctions and 17 bids; out of order by less than 2 s; with a gap
+/// in the middle.
 pub fn auction(seed: u64, events: usize) -> Vec<Event> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let (mut persons, mut auctions) = (0i64, 0i64);

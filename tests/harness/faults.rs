@@ -1,8 +1,9 @@
-//! Breaks a running cluster by a seed and says whether its job still counted every row exactly once.
+//! Injects seeded faults into a running cluster and checks that its job still counted every row exactly once.
 //!
-//! `schedule` draws the faults, purely; the driver here brings them about, ends each after its time, and feeds the job
-//! all the while. Every fault and every end of one is logged with seed and time, so that a failure can be read and
-//! repeated. Then all is healed, the input ends, the job has to finish, and `checker` has the last word.
+//! `schedule` draws the faults as a pure function of the seed; the driver injects them, heals each after its duration,
+//! and feeds the job throughout. The start and end of every fault are logged with seed and time, so that a failure can
+//! be analysed and reproduced. Finally all faults are healed, the input ends, the job must finish, and `checker`
+//! verifies the output.
 
 mod broker;
 mod call;

@@ -1,5 +1,5 @@
-//! A cloud and the sites below it, each an `efctl serve` in a directory of its own. Each site has a link to the cloud that can be
-//! cut, and rows of its own, which it reads from files in `in`.
+//! A cloud and its child sites, each an `efctl serve` in its own directory. Each site has a link to the cloud that can
+//! be cut, and its own input rows, which it reads from files in `in`.
 
 pub mod clock;
 pub mod factories;
@@ -20,21 +20,21 @@ use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
 
-/// Of what each process said last, when a test fails.
+/// Number of log lines per process that a failed test prints.
 const TAIL_LINES: usize = 40;
 
-/// One process; after a restart it is found at the same address.
+/// One `efctl serve` process of a fleet. It keeps its address across restarts.
 pub struct Place {
     pub ctl: Ctl,
     pub address: SocketAddr,
     flags: Vec<String>,
-    /// Of its next start.
+    /// Environment variables for the next start.
     pub environment: Vec<(String, String)>,
     process: Option<Process>,
 }
 
 impl Place {
-    /// Its paths are relative to `directory`.
+    /// Starts the process with `directory` as its working directory.
     #[track_caller]
     pub fn start(directory: &Path, flags: &[&str]) -> Place {
         std::fs::create_dir_all(directory.join("in")).expect("the test's own directory is writable");
@@ -46,14 +46,14 @@ impl Place {
         place
     }
 
-    /// Kills it if it runs, and waits until it takes calls again.
+    /// Restarts the process, killing it if it is running, and waits until it accepts requests.
     #[track_caller]
     pub fn restart(&mut self) {
         self.begin();
         self.process.as_mut().expect("just started").ready(PATIENCE).unwrap_or_else(|e| panic!("{e:#}"));
     }
 
-    /// Kills it if it runs, and starts it.
+    /// Restarts the process, killing it if it is running, without waiting.
     #[track_caller]
     pub fn begin(&mut self) {
         self.kill();
@@ -65,7 +65,7 @@ impl Place {
         self.process = Some(Process::start("serve", command, directory).unwrap_or_else(|e| panic!("{e:#}")));
     }
 
-    /// It has ended although nobody has killed it.
+    /// Whether the process has exited without being killed by the test.
     pub fn has_failed(&mut self) -> bool {
         self.process.as_mut().is_some_and(|process| process.ended().is_some())
     }
@@ -74,19 +74,19 @@ impl Place {
         self.process.as_ref().is_some_and(Process::is_ready)
     }
 
-    /// Where its pages are since its last start.
+    /// The HTTP address of the process since its last start.
     #[track_caller]
     pub fn http(&self) -> String {
         let ready = self.process.as_ref().and_then(|process| ready_line(&process.said()));
         ready.expect("it runs")["http"].clone()
     }
 
-    /// kill -9.
+    /// Kills the process with SIGKILL.
     pub fn kill(&mut self) {
         drop(self.process.take());
     }
 
-    /// The last lines of what it said.
+    /// The last lines of the process's output.
     pub fn tail(&self) -> String {
         self.process.as_ref().map(|process| process.tail(TAIL_LINES)).unwrap_or_default()
     }
@@ -95,11 +95,11 @@ impl Place {
 pub struct Site {
     pub name: String,
     pub place: Place,
-    /// What its data directory is on, if that can be full. Behind the process that uses it.
+    /// The small disk with the data directory, if any. Declared after the process that uses it, so that it is dropped later.
     pub disk: Option<Disk>,
-    /// To the cloud.
+    /// The proxy on the link to the cloud.
     pub link: Proxy,
-    /// Its own rows: `source` is the site's name.
+    /// Generates the site's input rows; their `source` is the site's name.
     pub feeder: Feeder,
 }
 
@@ -107,7 +107,7 @@ pub struct Fleet {
     pub cloud: Place,
     pub sites: Vec<Site>,
     seed: u64,
-    // Behind the processes that use it.
+    // Declared last, so that it is dropped after the processes that use it.
     work: TempDir,
 }
 
@@ -123,13 +123,13 @@ impl Fleet {
         fleet
     }
 
-    /// One more site.
+    /// Starts another site.
     #[track_caller]
     pub fn add(&mut self, name: &str) {
         self.add_on(name, |_| None);
     }
 
-    /// One more site, whose data directory `disk` may put on a disk of its own.
+    /// Starts another site. `disk` may mount a small disk for its data directory.
     #[track_caller]
     pub fn add_on(&mut self, name: &str, disk: impl FnOnce(&Path) -> Option<Disk>) {
         let seed = self.seed.wrapping_add(self.sites.len() as u64);
@@ -143,7 +143,7 @@ impl Fleet {
         self.sites.push(Site { name: name.into(), place, disk, link, feeder });
     }
 
-    /// Gives each site so many partitions more.
+    /// Feeds each site `partitions` more input partitions.
     pub fn feed(&mut self, partitions: u32) {
         self.sites.iter_mut().for_each(|site| site.feeder.feed(partitions));
     }

@@ -1,5 +1,4 @@
-//! The job of `workload` on a cluster of its own, what it was fed, and what it has written: the common ground of the
-//! tests that disturb a running job.
+//! Fixture for tests that disturb a running job: the `workload` job on its own cluster, with its input and output.
 
 use crate::checker::{Checked, Findings, Outputs, store};
 use crate::cluster::{Cluster, Options};
@@ -10,10 +9,10 @@ use tempfile::TempDir;
 
 pub struct Following {
     pub seed: u64,
-    // Before the directory that it runs in.
+    // Declared before its working directory, so that it is dropped first.
     pub cluster: Cluster,
     pub job: Job,
-    /// Of the newest submission.
+    /// Job id of the newest submission.
     pub id: String,
     pub feeder: Feeder,
     pub outputs: Outputs,
@@ -21,13 +20,13 @@ pub struct Following {
 }
 
 impl Following {
-    /// Starts the cluster and submits the job, with some input. It may not run yet.
+    /// Starts the cluster and submits the job with some input, without waiting until it runs.
     #[track_caller]
     pub fn start(seed: u64, options: Options, parallelism: u32) -> Following {
         Following::start_with(seed, options, parallelism, |_| {})
     }
 
-    /// The same, with something of the job changed.
+    /// Like `start`, but `change` modifies the job first.
     #[track_caller]
     pub fn start_with(seed: u64, options: Options, parallelism: u32, change: impl FnOnce(&mut Job)) -> Following {
         let work = tempfile::tempdir().expect("a temporary directory");
@@ -40,7 +39,7 @@ impl Following {
         Following { seed, cluster, outputs: Outputs::of(&job), job, id, feeder, _work: work }
     }
 
-    /// Gives it `partitions` more and waits until all rows so far can be seen.
+    /// Feeds `partitions` more input partitions and waits until all rows so far are visible.
     #[track_caller]
     pub fn feed(&mut self, partitions: u32) {
         self.feeder.feed(partitions);
@@ -70,13 +69,13 @@ impl Following {
         placement(&self.describe())
     }
 
-    /// Ends the job with all windows fired, and checks what it has written and what it has left in the store.
+    /// Drains the job, then checks its output and the files that it left in the state store.
     #[track_caller]
     pub fn finish(mut self) -> Checked {
         self.end()
     }
 
-    /// The same, for a test that goes on to look at what was written.
+    /// Like `finish`, but keeps the fixture, so that the test can inspect the output.
     #[track_caller]
     pub fn end(&mut self) -> Checked {
         self.feed(2);
@@ -86,7 +85,7 @@ impl Following {
         checked
     }
 
-    /// Waits until collection has caught up: the store holds what the retained checkpoints need and nothing else.
+    /// Waits until garbage collection has caught up: the store holds only what the retained checkpoints need.
     #[track_caller]
     pub fn check_store(&self) {
         let root = self.cluster.job_files(&self.id);
@@ -103,7 +102,7 @@ impl Following {
     }
 }
 
-/// Of `efctl describe job -o json`: each operator's name, and the workers of its subtasks.
+/// Extracts each operator's name and the workers of its subtasks from the output of `efctl describe job -o json`.
 pub fn placement(description: &Value) -> Vec<(String, Vec<String>)> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
     let operators = description["operators"].as_array().map(Vec::as_slice).unwrap_or_default();

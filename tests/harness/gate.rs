@@ -1,4 +1,4 @@
-//! Few clusters at once: each is several processes, and all tests of a binary run side by side on the cores there are.
+//! Limits the number of concurrent clusters: each has several processes, and all tests of a binary share the machine's cores.
 
 use std::sync::{Condvar, Mutex, PoisonError};
 
@@ -11,9 +11,9 @@ static FREED: Condvar = Condvar::new();
 pub struct Permit(());
 
 impl Permit {
-    /// Waits until one is free.
+    /// Blocks until a permit is free.
     pub fn take() -> Permit {
-        // A test that failed elsewhere has not broken the count.
+        // Ignore poisoning: the count stays valid when another test panics.
         let taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
         let mut taken = FREED.wait_while(taken, |taken| *taken >= CLUSTERS_MAX).unwrap_or_else(PoisonError::into_inner);
         *taken += 1;

@@ -1,6 +1,7 @@
-//! Runs the real `efctl` as a user does, alone or against a cluster of real processes, and compares what it wrote with
-//! what is expected. `cluster` starts processes, `servers` starts those of others that jobs speak with, `netns` and `proxy`
-//! stand between them, `faults` breaks them by a seed, and `checker` says whether every row counted exactly once.
+//! Test harness. Runs the real `efctl` as a user does, alone or against a cluster of real processes, and compares its
+//! output with the expected output. `cluster` starts EdgeFlow's processes, `servers` starts third-party servers,
+//! `netns` and `proxy` simulate the network, `faults` injects seeded faults, and `checker` verifies that every row
+//! counted exactly once.
 
 #![expect(clippy::disallowed_methods, reason = "tests wait for processes and draw their seeds")]
 
@@ -55,7 +56,7 @@ pub struct Run {
     unheard: bool,
 }
 
-/// What it left.
+/// Exit code and output of a finished process.
 #[derive(Debug)]
 pub struct Done {
     /// None: killed by a signal.
@@ -65,7 +66,7 @@ pub struct Done {
 }
 
 impl Done {
-    /// Panics with everything it said unless it exited with 0.
+    /// Panics with the process's output unless it exited with 0.
     #[track_caller]
     pub fn success(self) -> Done {
         assert_eq!(self.code, Some(0), "efctl failed\n--- stdout\n{}\n--- stderr\n{}", head(&self.stdout), self.stderr);
@@ -83,17 +84,17 @@ impl Run {
         Run::on(&Host::loopback(), directory, args)
     }
 
-    /// The same on another host.
+    /// Like `new`, on another host.
     pub fn on(host: &Host, directory: &Path, args: &[&str]) -> Run {
         Run::program("efctl", host, directory, args)
     }
 
-    /// The same of another program.
+    /// Like `on`, for another binary that is beside the tests.
     pub fn program(name: &str, host: &Host, directory: &Path, args: &[&str]) -> Run {
         Run::file(&process::binary(name), host, directory, args)
     }
 
-    /// The same of a program that is not beside the tests.
+    /// Like `on`, for a binary at any path.
     pub fn file(program: &Path, host: &Host, directory: &Path, args: &[&str]) -> Run {
         let mut command = host.command(program);
         command.args(args).current_dir(directory).stdin(Stdio::null()).env_remove("RUST_LOG");
@@ -101,13 +102,13 @@ impl Run {
         Run { command, out: directory.join(".stdout"), err: directory.join(".stderr"), unheard: false }
     }
 
-    /// What it says goes to these files; of several runs in one directory each needs its own.
+    /// Redirects standard output and standard error to these files. Several runs in one directory each need their own.
     pub fn output(mut self, out: PathBuf, err: PathBuf) -> Run {
         (self.out, self.err) = (out, err);
         self
     }
 
-    /// `efctl run` of this SQL text, written to a file in `directory`.
+    /// `efctl run` of this SQL, which is written to a file in `directory`.
     pub fn sql(directory: &Path, sql: &str) -> Run {
         let file = directory.join("job.sql");
         std::fs::write(&file, sql).expect("the test's own directory is writable");
@@ -129,14 +130,14 @@ impl Run {
         self
     }
 
-    /// Nobody reads what it says: each write to its standard error fails.
+    /// Makes each write of the process to its standard error fail, as when the reader has gone.
     pub fn unheard(mut self) -> Run {
         self.unheard = true;
         self
     }
 
     pub fn start(mut self) -> Result<Running> {
-        // Files, not pipes: a killed process leaves what it wrote, and nobody has to read along.
+        // Use files rather than pipes: the output of a killed process is preserved, and no thread has to drain it.
         let Run { out, err, .. } = self;
         self.command.stdout(std::fs::File::create(&out)?).stderr(std::fs::File::create(&err)?);
         if self.unheard {
@@ -160,7 +161,7 @@ pub struct Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -172,17 +173,17 @@ impl Running {
         unsafe { libc::kill(self.child.id() as i32, signal) };
     }
 
-    /// What it has said on standard output so far.
+    /// The process's standard output so far.
     pub fn printed(&self) -> String {
         std::fs::read_to_string(&self.out).unwrap_or_default()
     }
 
-    /// True once it has ended.
+    /// Whether the process has exited.
     pub fn ended(&mut self) -> bool {
         self.child.try_wait().is_ok_and(|status| status.is_some())
     }
 
-    /// Waits until `condition` holds or the process has ended; looks every few milliseconds.
+    /// Waits until `condition` holds or the process has exited; polls every few milliseconds.
     pub fn until(&mut self, mut condition: impl FnMut() -> bool) -> Result<()> {
         let deadline = Instant::now() + PATIENCE;
         while !condition() && !self.ended() {
@@ -196,7 +197,7 @@ impl Running {
         Ok(())
     }
 
-    /// Waits until all its threads have heard a SIGSTOP.
+    /// Waits until all threads of the process have stopped after a SIGSTOP.
     pub fn until_stopped(&mut self) -> Result<()> {
         let threads = format!("/proc/{}/task", self.child.id());
         let stands = |thread: std::fs::DirEntry| {
@@ -208,7 +209,7 @@ impl Running {
     /// Waits until the process has used at most a hundredth of a core for a second, or has ended.
     pub fn until_idle(&mut self) -> Result<()> {
         let stat = format!("/proc/{}/stat", self.child.id());
-        // Fields 14 and 15 are the time in the program and in the kernel, in hundredths of a second.
+        // Fields 14 and 15 are the user and system CPU time, in hundredths of a second.
         let used = || -> u64 {
             let text = std::fs::read_to_string(&stat).unwrap_or_default();
             text.split(' ').skip(13).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).sum()
@@ -225,7 +226,7 @@ impl Running {
         self.done()
     }
 
-    /// None: it was still running after the limit, and was killed.
+    /// Waits for the process to exit. If it is still running after `limit`, kills it and returns None.
     pub fn wait_at_most(mut self, limit: Duration) -> Result<Option<Done>> {
         let deadline = Instant::now() + limit;
         self.until(|| Instant::now() >= deadline)?;

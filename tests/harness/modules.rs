@@ -1,11 +1,11 @@
-//! Modules with functions of one's own, made from the projects under `deploy/functions`.
+//! WebAssembly modules with user-defined functions, built from the projects in `deploy/functions`.
 
 use crate::missing::missing;
 use crate::servers::programs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A copy of a project, whose files the tests may write.
+/// Copies a project into a directory that the tests may write to.
 pub fn project(language: &str, into: &Path) -> PathBuf {
     let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/functions").join(language);
     let to = into.join(language);
@@ -14,7 +14,7 @@ pub fn project(language: &str, into: &Path) -> PathBuf {
     to
 }
 
-/// The module of the project in C; None where this machine cannot make it.
+/// Builds the module of the C project; None if this machine cannot build it.
 pub fn of_c(into: &Path) -> Option<PathBuf> {
     if let Err(lack) = programs::find("clang", "clang").and_then(|_| programs::find("wasm-ld", "lld")) {
         missing("functions of one's own", &lack);

@@ -1,8 +1,8 @@
-//! Hosts of our own: network namespaces on one bridge, with faults by nftables inside them.
+//! Simulated hosts: network namespaces on one bridge, with faults injected by nftables rules inside them.
 //!
-//! Nothing of this is seen outside: addresses, interfaces and rules are in the namespaces, and these are removed on
-//! drop. What a killed run left is swept by the next one, by the pid in the names. Needs root, `ip` and `nft`; where
-//! they are missing [`Net::new`] says so (see `missing`).
+//! Nothing is visible outside: addresses, interfaces and rules are in the namespaces, which are removed on drop.
+//! Namespaces left by a killed run are removed by the next run, which finds them by the pid in their names. Needs root,
+//! `ip` and `nft`; without them [`Net::new`] returns an error (see `missing`).
 
 use crate::missing::is_root;
 use crate::process::{Host, search_path};
@@ -17,7 +17,7 @@ use std::sync::{Mutex, PoisonError};
 
 const PREFIX: &str = "ef-test-";
 
-/// What happens to packets on their way from one host to another.
+/// A fault that affects the packets from one host to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     Drop,
@@ -35,13 +35,13 @@ struct Rule {
 }
 
 impl Rule {
-    /// Added to the input of the host `to`.
+    /// The nftables rule to add to the input chain of the host `to`.
     fn text(&self) -> String {
         let from = address(self.from);
         match self.fault {
             Fault::Drop => format!("ip saddr {from} drop"),
             Fault::Loss(percent) => format!("ip saddr {from} numgen random mod 100 < {percent} drop"),
-            // The other host's answers to our packets are resets as well, and have to arrive.
+            // Let RST packets through: the other host answers our packets with resets too, and those must arrive.
             Fault::Reset => format!("ip saddr {from} tcp flags & rst == 0 reject with tcp reset"),
         }
     }
@@ -52,14 +52,14 @@ fn address(host: usize) -> Ipv4Addr {
 }
 
 pub struct Net {
-    /// Of all names: `ef-test-<pid>-<number>-`.
+    /// Prefix of all namespace names: `ef-test-<pid>-<number>-`.
     prefix: String,
     hosts: usize,
     rules: Mutex<Vec<Rule>>,
 }
 
 impl Net {
-    /// `hosts` hosts (200 at most), each reaching all others. Err: what is missing, and how to get it.
+    /// Creates `hosts` fully connected hosts (200 at most). The error names the missing prerequisite and how to get it.
     pub fn new(hosts: usize) -> Result<Net, String> {
         assert!(hosts <= 200, "one address a host");
         available()?;
@@ -68,7 +68,7 @@ impl Net {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let prefix = format!("{PREFIX}{}-{number}-", std::process::id());
         let net = Net { prefix, hosts, rules: Mutex::new(Vec::new()) };
-        // From here on a failure drops `net`, which removes what was made.
+        // From here on a failure drops `net`, which removes the namespaces created so far.
         net.make().map_err(|e| format!("network namespaces cannot be used here: {e}"))?;
         Ok(net)
     }
@@ -105,17 +105,17 @@ impl Net {
         Host { prefix, ip: address(host) }
     }
 
-    /// Nothing gets through between two hosts.
+    /// Drops all packets between two hosts.
     pub fn cut(&self, a: usize, b: usize) {
         self.put(&[(a, b), (b, a)], Fault::Drop);
     }
 
-    /// Nothing gets through from one host to another; the way back is open.
+    /// Drops all packets from one host to another; the opposite direction stays open.
     pub fn cut_one_way(&self, from: usize, to: usize) {
         self.put(&[(from, to)], Fault::Drop);
     }
 
-    /// This share of the packets is lost, both ways.
+    /// Drops `percent` of the packets in both directions.
     pub fn lose(&self, a: usize, b: usize, percent: u8) {
         self.put(&[(a, b), (b, a)], Fault::Loss(percent));
     }
@@ -125,7 +125,7 @@ impl Net {
         self.put(&[(a, b), (b, a)], Fault::Reset);
     }
 
-    /// Between these two all is well again.
+    /// Removes all faults between two hosts.
     pub fn heal(&self, a: usize, b: usize) {
         self.change(|rules| rules.retain(|rule| ![(a, b), (b, a)].contains(&(rule.from, rule.to))));
     }
@@ -134,7 +134,7 @@ impl Net {
         self.change(Vec::clear);
     }
 
-    /// One fault a direction: the last one counts.
+    /// Sets the fault of each direction in `ways`, replacing any previous one.
     fn put(&self, ways: &[(usize, usize)], fault: Fault) {
         self.change(|rules| {
             rules.retain(|rule| !ways.contains(&(rule.from, rule.to)));
@@ -154,7 +154,7 @@ impl Net {
         }
     }
 
-    /// Replaces a host's rules in one step.
+    /// Replaces a host's rules atomically.
     fn load(&self, host: usize, rules: &[Rule]) -> Result<(), String> {
         let mut script = String::from(
             "add table inet edgeflow\n\
@@ -169,11 +169,12 @@ impl Net {
         let mut child = child.map_err(|e| format!("cannot start nft: {e}"))?;
         let written = child.stdin.take().expect("it is piped").write_all(script.as_bytes());
         let output = child.wait_with_output().map_err(|e| format!("nft: {e}"))?;
-        // When it has ended early, what it says tells why better than the broken pipe.
+        // If `nft` exited early, its output explains the failure better than the broken pipe does.
         checked("nft", &output).and(written.map_err(|e| format!("nft: {e}")))
     }
 
-    /// Runs `body` on a thread that is inside of a host. What it opens stays there, whoever uses it later.
+    /// Runs `body` on a thread inside a host's namespace. Sockets that it opens stay in that namespace, whichever
+    /// thread uses them later.
     pub fn inside<T: Send>(&self, host: usize, body: impl FnOnce() -> T + Send) -> T {
         let namespace = File::open(format!("/var/run/netns/{}", self.name(host))).expect("it was made");
         std::thread::scope(|scope| {
@@ -194,7 +195,7 @@ impl Drop for Net {
     }
 }
 
-/// Err: what is missing for namespaces, and how to get it.
+/// Checks that namespaces can be used. The error names the missing prerequisite and how to get it.
 pub fn available() -> Result<(), String> {
     if !is_root() {
         return Err("network namespaces need root: run the tests as root".into());
@@ -208,7 +209,7 @@ pub fn available() -> Result<(), String> {
     Ok(())
 }
 
-/// Removes the namespaces of processes that are gone.
+/// Removes the namespaces of test processes that no longer exist.
 pub fn sweep() {
     remove(|name| owner(name).is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists()));
 }
@@ -219,7 +220,7 @@ fn owner(name: &str) -> Option<u32> {
 
 fn remove(which: impl Fn(&str) -> bool) {
     for name in names().iter().filter(|name| which(name)) {
-        // Another run may sweep at the same time.
+        // Ignore errors: another run may be deleting the same namespace.
         let _ = ip(&["netns", "delete", name]);
     }
 }
@@ -227,7 +228,7 @@ fn remove(which: impl Fn(&str) -> bool) {
 fn names() -> Vec<String> {
     let output = command("ip", &["netns", "list"]).output();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
-    // `NAME` or `NAME (id: 3)`.
+    // Each line is `NAME` or `NAME (id: 3)`.
     text.lines().filter_map(|line| line.split_whitespace().next()).map(String::from).collect()
 }
 

@@ -1,4 +1,4 @@
-//! Small ONNX files as another tool would write them, made without any of the product's code.
+//! Builds small ONNX files as another tool would write them, without using any of the product's code.
 
 fn varint(mut number: usize, out: &mut Vec<u8>) {
     while number >= 0x80 {
@@ -31,7 +31,7 @@ impl Graph {
         self
     }
 
-    /// `kind`: 1 for floats, 7 for integers of 64 bits.
+    /// Adds a constant tensor. `kind`: 1 for floats, 7 for 64-bit integers.
     fn constant(mut self, name: &str, shape: &[usize], kind: usize, raw: Vec<u8>) -> Graph {
         let dims: Vec<u8> = shape.iter().flat_map(|dim| number(1, *dim)).collect();
         self.0.extend(bytes(5, [dims, number(2, kind), bytes(8, name), bytes(9, raw)].concat()));
@@ -66,7 +66,7 @@ pub fn linear(weights: &[f32], bias: f32) -> Vec<u8> {
     affine(weights, bias, "y").file(weights.len())
 }
 
-/// The sigmoid of that.
+/// `y = sigmoid(weights · x + bias)`.
 pub fn logistic(weights: &[f32], bias: f32) -> Vec<u8> {
     affine(weights, bias, "score").node("Sigmoid", &["score"], "y").file(weights.len())
 }

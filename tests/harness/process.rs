@@ -1,4 +1,4 @@
-//! One process of a cluster: started with its output in files, signalled by its pid, dead when the test's process is.
+//! A child process of a test: its output goes to files, it can be signalled, and it dies with the test process.
 
 use crate::wait;
 use anyhow::{Context, Result, bail};
@@ -21,10 +21,10 @@ pub fn binary(name: &str) -> PathBuf {
     path
 }
 
-/// Where a process runs, and the address at which the others find it.
+/// The host on which a process runs, and the address at which other hosts reach it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Host {
-    /// What stands before the program, such as `ip netns exec NAME`.
+    /// The command prefix that runs a binary on this host, such as `ip netns exec NAME`.
     pub prefix: Vec<String>,
     pub ip: Ipv4Addr,
 }
@@ -53,19 +53,19 @@ pub fn search_path() -> String {
     format!("{path}:/usr/local/sbin:/usr/sbin:/sbin")
 }
 
-/// Has the kernel kill the child when the thread that starts it ends. So whoever starts a process that is to outlive a
-/// function must not do it from a helper thread.
+/// Makes the kernel kill the child when the thread that spawns it exits. A process that must outlive a function
+/// therefore must not be spawned from a short-lived thread.
 pub fn dies_with_us(command: &mut Command) {
     let us = std::process::id();
     // SAFETY: between fork and exec only async-signal-safe calls are made: signal, prctl, getppid.
     unsafe {
         command.pre_exec(move || {
-            // Under `nohup` it would be ignored by all that we start.
+            // Reset SIGHUP: under `nohup` all children would inherit ignoring it.
             libc::signal(libc::SIGHUP, libc::SIG_DFL);
             if libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) != 0 {
                 return Err(std::io::Error::last_os_error());
             }
-            // The test may have died before the call above, and would then never be noticed.
+            // The test process may have died before `prctl`, in which case no signal would ever be sent.
             match libc::getppid() as u32 == us {
                 true => Ok(()),
                 false => Err(std::io::Error::from_raw_os_error(libc::ESRCH)),
@@ -80,7 +80,7 @@ pub struct Process {
     child: Child,
     out: PathBuf,
     err: PathBuf,
-    /// Length of `out` when it was started: what earlier starts said stands before.
+    /// Length of `out` at this start; the bytes before it are the output of earlier starts.
     out_from: u64,
 }
 
@@ -91,7 +91,7 @@ impl Drop for Process {
 }
 
 impl Process {
-    /// Its output goes to the ends of `<logs>/<name>.out` and `.err`.
+    /// Starts the process, and appends its output to `<logs>/<name>.out` and `.err`.
     pub fn start(name: &str, mut command: Command, logs: &Path) -> Result<Process> {
         let (out, err) = (logs.join(format!("{name}.out")), logs.join(format!("{name}.err")));
         let open = |path: &Path| OpenOptions::new().create(true).append(true).open(path);
@@ -107,15 +107,15 @@ impl Process {
         self.child.id()
     }
 
-    /// Names of its threads, as the kernel has them: the first 15 characters.
+    /// Names of the process's threads, which the kernel truncates to 15 characters.
     pub fn threads(&self) -> Vec<String> {
         let tasks = std::fs::read_dir(format!("/proc/{}/task", self.pid())).into_iter().flatten().flatten();
-        // One that is listed may have ended since.
+        // A listed thread may have exited since.
         let names = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("comm")).ok());
         names.map(|name| name.trim_end().to_string()).collect()
     }
 
-    /// Memory that it holds, as the kernel counts it.
+    /// The resident memory of the process, as the kernel reports it.
     pub fn resident_bytes(&self) -> Option<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).ok()?;
         let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?.trim().strip_suffix(" kB")?;
@@ -127,19 +127,19 @@ impl Process {
         unsafe { libc::kill(self.child.id() as i32, signal) };
     }
 
-    /// kill -9, also of a stopped process. Nothing of it is left when this returns.
+    /// Kills the process with SIGKILL, even if it is stopped, and waits until it is gone.
     pub fn kill(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 
-    /// Some once it has ended.
+    /// The exit status, once the process has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
-    /// What it has said on standard output since this start.
+    /// The process's standard output since this start.
     pub fn said(&self) -> String {
         let mut text = Vec::new();
         let read = File::open(&self.out).and_then(|mut file| {
@@ -149,7 +149,7 @@ impl Process {
         read.map(|_| String::from_utf8_lossy(&text).into_owned()).unwrap_or_default()
     }
 
-    /// The `key=value` pairs of its line `ready key=value …`, once it has said it.
+    /// Waits for the process's line `ready key=value …` and returns its pairs.
     pub fn ready(&mut self, limit: Duration) -> Result<BTreeMap<String, String>> {
         let line = wait::found(limit, || match ready_line(&self.said()) {
             Some(pairs) => Some(Ok(pairs)),
@@ -166,7 +166,7 @@ impl Process {
         ready_line(&self.said()).is_some()
     }
 
-    /// The last lines of what it said, over all starts.
+    /// The last lines of the process's output, over all starts.
     pub fn tail(&self, lines: usize) -> String {
         let mut text = String::new();
         for path in [&self.out, &self.err] {
@@ -179,7 +179,7 @@ impl Process {
     }
 }
 
-/// The pairs of the line `ready key=value …`. Only a whole line counts: the rest of it may not be written yet.
+/// The pairs of the line `ready key=value …`. Only a complete line counts: the rest of it may not be written yet.
 pub fn ready_line(said: &str) -> Option<BTreeMap<String, String>> {
     let line = said.split_inclusive('\n').find(|line| line.starts_with("ready ") && line.ends_with('\n'))?;
     let pairs = line.split_whitespace().skip(1).filter_map(|word| word.split_once('='));
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn process_that_ends_before_it_is_ready_is_told_with_what_it_said() {
+    fn exit_before_ready_is_reported_with_the_output() {
         let logs = tempfile::tempdir().expect("a temporary directory");
         let mut process = Process::start("p", shell("echo no such flag >&2; exit 2"), logs.path()).expect("sh starts");
         let error = process.ready(wait::PATIENCE).expect_err("it ended").to_string();

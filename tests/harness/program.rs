@@ -1,4 +1,5 @@
-//! Programs that `efctl build` makes. They get the `ef-runtime` beside the tests, or the file that `EDGEFLOW_RUNTIME` names.
+//! Standalone binaries built with `efctl build`. They use the `ef-runtime` beside the tests, or the file that
+//! `EDGEFLOW_RUNTIME` names.
 
 use crate::process::{Host, binary};
 use crate::{Done, Run};
@@ -8,21 +9,21 @@ pub fn runtime() -> PathBuf {
     std::env::var_os("EDGEFLOW_RUNTIME").map_or_else(|| binary("ef-runtime"), PathBuf::from)
 }
 
-/// `efctl build` of this text as the job `pump`, into the file `pump` in `directory`.
+/// Runs `efctl build` on this SQL as the job `pump`, writing the file `pump` in `directory`.
 pub fn try_build(directory: &Path, sql: &str, args: &[&str]) -> Done {
     std::fs::write(directory.join("pump.sql"), sql).expect("the test's own directory is writable");
     let build = Run::new(directory, &["build", "pump.sql"]).args(args);
     if args.contains(&"--runtime") { build } else { build.arg("--runtime").arg(runtime()) }.done()
 }
 
-/// The program's path.
+/// Builds the standalone binary and returns its path.
 #[track_caller]
 pub fn build(directory: &Path, sql: &str, args: &[&str]) -> PathBuf {
     try_build(directory, sql, args).success();
     directory.join("pump")
 }
 
-/// The program in `directory`, with that as its working directory.
+/// A run of the standalone binary in `directory`, which is also its working directory.
 pub fn run(directory: &Path, args: &[&str]) -> Run {
     Run::file(&directory.join("pump"), &Host::loopback(), directory, args)
 }

@@ -1,8 +1,8 @@
-//! A TCP proxy that stands for a network link: delay with jitter, bandwidth, a direction that goes silent, a cut.
+//! A TCP proxy that simulates a network link: delay with jitter, limited bandwidth, a silent direction, or a cut.
 //!
-//! TCP never loses bytes in the middle of a stream, so the proxy does not either: what a silent direction was given it
-//! keeps, and hands on when the link is back. Jitter is drawn from a seed. A direction keeps at most [`HELD_BYTES`];
-//! behind that its sender has to wait, as it would behind a full socket.
+//! TCP never loses bytes in the middle of a stream, so neither does the proxy: a silent direction buffers its bytes and
+//! forwards them when the link is healed. Jitter is drawn from a seed. A direction buffers at most [`HELD_BYTES`];
+//! beyond that the sender blocks, as on a full socket.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -23,16 +23,16 @@ const CHUNK_BYTES: usize = 16 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
-    /// From whoever dialled the proxy.
+    /// From the client that connected to the proxy.
     ToServer,
     ToClient,
 }
 
-/// How one direction behaves.
+/// Delay, bandwidth and faults of one direction of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Line {
     pub delay: Duration,
-    /// Up to this much more, drawn for each piece; pieces do not overtake each other.
+    /// Maximum extra delay, drawn for each chunk. Chunks are never reordered.
     pub jitter: Duration,
     pub bytes_per_second: Option<u64>,
     /// Nothing gets through, not even the end of the stream; both ends keep their connection.
@@ -43,9 +43,9 @@ pub struct Line {
 struct State {
     to_server: Line,
     to_client: Line,
-    /// New connections are reset at once.
+    /// Whether new connections are reset immediately.
     cut: bool,
-    /// Counts cuts: a connection that sees it grow is reset.
+    /// Number of cuts so far. A connection is reset when this number grows.
     cuts: u64,
 }
 
@@ -77,12 +77,12 @@ pub struct Proxy {
     address: SocketAddr,
     state: watch::Sender<State>,
     counts: Arc<Counts>,
-    /// Dropped with all connections.
+    /// Dropping the runtime closes all connections.
     _runtime: Runtime,
 }
 
 impl Proxy {
-    /// Listens on a free port of loopback and dials `server` for each connection.
+    /// Listens on a free loopback port and connects to `server` for each accepted connection.
     pub fn start(server: SocketAddr, seed: u64) -> Proxy {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a runtime starts");
@@ -102,18 +102,18 @@ impl Proxy {
         self.state.send_modify(|state| *state.line_mut(direction) = line);
     }
 
-    /// Half-open: this direction goes silent, the other one goes on.
+    /// Makes the link half-open: this direction goes silent, and the other keeps working.
     pub fn silence(&self, direction: Direction) {
         self.state.send_modify(|state| state.line_mut(direction).silent = true);
     }
 
-    /// Both directions go silent.
+    /// Makes both directions silent.
     pub fn stall(&self) {
         self.silence(Direction::ToServer);
         self.silence(Direction::ToClient);
     }
 
-    /// Resets all connections, and every new one until it is healed.
+    /// Resets all connections, and every new one until the link is healed.
     pub fn cut(&self) {
         self.state.send_modify(|state| {
             state.cut = true;
@@ -126,7 +126,7 @@ impl Proxy {
         self.state.send_modify(|state| state.cuts += 1);
     }
 
-    /// Neither cut nor silent, without delay. What was held back goes on.
+    /// Removes all faults and delays. Buffered bytes are forwarded.
     pub fn heal(&self) {
         self.state.send_modify(|state| {
             let cuts = state.cuts;
@@ -134,22 +134,22 @@ impl Proxy {
         });
     }
 
-    /// Connections that are open now.
+    /// Number of open connections.
     pub fn open(&self) -> usize {
         self.counts.open.load(Ordering::Relaxed)
     }
 
-    /// Connections so far, those that were reset at once included.
+    /// Number of connections so far, including those that were reset immediately.
     pub fn accepted(&self) -> usize {
         self.counts.accepted.load(Ordering::Relaxed)
     }
 
-    /// Bytes handed on so far, in both directions.
+    /// Bytes forwarded so far, in both directions.
     pub fn bytes(&self) -> u64 {
         self.passed(Direction::ToServer) + self.passed(Direction::ToClient)
     }
 
-    /// Bytes handed on so far.
+    /// Bytes forwarded so far in one direction.
     pub fn passed(&self, direction: Direction) -> u64 {
         self.counts.bytes(direction).load(Ordering::Relaxed)
     }
@@ -175,14 +175,14 @@ async fn accept(
         let number = counts.accepted.fetch_add(1, Ordering::Relaxed) as u64;
         let seed = seed.wrapping_add(number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let (state, counts) = (state.clone(), counts.clone());
-        // From now on a cut is one of this connection, also while the server is dialled.
+        // Any later cut applies to this connection, even while it is still connecting to the server.
         let State { cut, cuts: seen, .. } = *state.borrow();
         if cut {
             reset_on_close(&client);
             continue;
         }
         tokio::spawn(async move {
-            // A server that is down answers the client as if it were dialled itself: by a closed connection.
+            // If the server is down, reset the client's connection, as a direct connection would fail.
             let Ok(server) = TcpStream::connect(server).await else { return reset_on_close(&client) };
             counts.open.fetch_add(1, Ordering::Relaxed);
             connection((client, server), seen, seed, state, &counts).await;
@@ -191,7 +191,7 @@ async fn accept(
     }
 }
 
-/// Until both directions have ended, or the link is cut once more than `seen`.
+/// Forwards both directions until they have ended, or the number of cuts exceeds `seen`.
 async fn connection(
     (client, server): (TcpStream, TcpStream),
     seen: u64,
@@ -203,12 +203,12 @@ async fn connection(
     let both = async {
         let to_server = pump(&client, &server, Direction::ToServer, state.clone(), seed, counts);
         let to_client = pump(&server, &client, Direction::ToClient, state.clone(), seed ^ 1, counts);
-        // When one end is lost, so is the other.
+        // When one end is lost, close the other too.
         tokio::try_join!(to_server, to_client)
     };
     let lost = tokio::select! {
         ended = both => ended.is_err(),
-        // An error: the proxy is going.
+        // This also ends with an error when the proxy is dropped.
         _ = cuts.wait_for(|state| state.cuts > seen) => true,
     };
     if lost {
@@ -217,13 +217,13 @@ async fn connection(
     }
 }
 
-/// What one direction has read and not yet handed on.
+/// The bytes that one direction has read and not yet forwarded.
 struct Held {
     pieces: VecDeque<(Instant, Vec<u8>)>,
     bytes: usize,
-    /// When the last piece has left, by the bandwidth.
+    /// When the last chunk will have been transmitted at the configured bandwidth.
     line_free_at: Instant,
-    /// No piece leaves before the one in front of it.
+    /// Delivery time of the last chunk; no later chunk is delivered before it.
     last_due: Instant,
     rng: SmallRng,
 }
@@ -242,7 +242,7 @@ impl Held {
     }
 }
 
-/// Hands on what `from` says until it has ended; Err: one of the two is lost.
+/// Forwards bytes from `from` to `to` until the end of the stream. Fails if either socket is lost.
 async fn pump(
     from: &TcpStream,
     to: &TcpStream,
@@ -274,7 +274,7 @@ async fn pump(
                     Ok(0) => ended = true,
                     Ok(read) => held.push(buffer[..read].to_vec(), &line, Instant::now()),
                     Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                    // A silent direction hides this end as well.
+                    // A silent direction also hides the broken connection.
                     Err(_) if line.silent => ended = true,
                     Err(error) => return Err(error),
                 }
@@ -301,7 +301,7 @@ async fn write_all(to: &TcpStream, mut piece: &[u8]) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Ends one direction; the other one may still be in use.
+/// Shuts down one direction; the other may still be in use.
 fn shutdown(to: &TcpStream) -> std::io::Result<()> {
     // SAFETY: the descriptor is open as long as `to` lives.
     match unsafe { libc::shutdown(to.as_raw_fd(), libc::SHUT_WR) } {
@@ -310,7 +310,7 @@ fn shutdown(to: &TcpStream) -> std::io::Result<()> {
     }
 }
 
-/// Has the kernel answer with RST instead of FIN when the socket is closed.
+/// Makes the kernel send RST instead of FIN when the socket is closed.
 fn reset_on_close(socket: &TcpStream) {
     let linger = libc::linger { l_onoff: 1, l_linger: 0 };
     let size = size_of::<libc::linger>() as libc::socklen_t;

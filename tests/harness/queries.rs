@@ -1,11 +1,11 @@
-//! Queries made by chance, that EdgeFlow and DuckDB must understand alike: over two small tables, bounded numbers, no order that
-//! ties leave open.
+//! Generates random queries on which EdgeFlow and DuckDB must agree: over two small tables, with bounded numbers, and
+//! with no ordering that depends on ties.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::fmt::Write;
 
-/// Columns of every query, as text; those that it does not have are NULL.
+/// Number of string columns in every query's result; unused columns are NULL.
 pub const COLUMNS: usize = 6;
 
 const TABLES: [&str; 2] = ["a", "b"];
@@ -27,7 +27,7 @@ pub struct Generator {
     chance: SmallRng,
 }
 
-/// A row of a table: id, k, x, s, and its time in seconds, which no other row has.
+/// A row of a table: id, k, x, s, and a unique time in seconds.
 pub type Row = (i32, Option<i32>, Option<i32>, Option<&'static str>, i32);
 
 impl Generator {
@@ -56,7 +56,7 @@ impl Generator {
         (0..rows as i32).map(row).collect()
     }
 
-    /// A query with [`COLUMNS`] columns of text.
+    /// Generates a query with [`COLUMNS`] string columns.
     pub fn query(&mut self) -> String {
         let depth = 1 + self.below(3);
         let Relation { sql, types } = self.relation(depth);
@@ -160,7 +160,7 @@ impl Generator {
             types.push(ty);
         }
         let columns: Vec<String> = columns.iter().enumerate().map(|(i, column)| format!("{column} AS c{i}")).collect();
-        // Without keys SQL has a row for no rows at all, and Flink's changelog begins with the first.
+        // Without keys, SQL returns a row even for empty input, whereas Flink's changelog starts with the first input row.
         let rest = match keys {
             0 => "HAVING COUNT(*) > 0".to_string(),
             _ if self.below(4) == 0 => format!("GROUP BY {by} HAVING COUNT(*) > 1"),
@@ -194,7 +194,7 @@ impl Generator {
         Relation { sql: format!("SELECT * FROM ({}) AS r WHERE {condition}", input.sql), types: input.types }
     }
 
-    /// The order is that of all columns: rows that tie are equal.
+    /// Generates a Top-N query. It orders by all columns, so rows that tie are equal.
     fn first_rows(&mut self, depth: usize) -> Relation {
         let input = self.relation(depth - 1);
         let key = self.column("r", &input.types, Type::Int);
@@ -229,7 +229,7 @@ impl Generator {
         Relation { sql, types: vec![Type::Int, Type::Int, Type::Int, Type::Text] }
     }
 
-    /// A column of this type, or what comes closest to one.
+    /// A column of this type, or the closest substitute if there is none.
     fn column(&mut self, of: &str, types: &[Type], ty: Type) -> String {
         let fitting: Vec<usize> = (0..types.len()).filter(|i| types[*i] == ty).collect();
         match (fitting.is_empty(), ty) {

@@ -1,17 +1,18 @@
-//! A host name that leads to two servers (DNS rebinding): a site serves its page, and then lets its name point to a machine
-//! that only the reader reaches. To the browser, that machine's answers are the site's own.
+//! Simulates DNS rebinding: a web site serves its page, and then points its host name to a machine that only the
+//! visitor can reach. The browser treats that machine's responses as same-origin.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 
-/// The port of the name, until the tests end. A connection that asks for `/?…` is led to `site`, every other one to `target`.
+/// Listens until the tests end, and returns the port. A connection that requests `/?…` is forwarded to `site`, any
+/// other to `target`.
 pub fn start(site: SocketAddr, target: SocketAddr) -> u16 {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
     let port = listener.local_addr().expect("it is bound").port();
     std::thread::spawn(move || {
         for client in listener.incoming() {
             let client = client.expect("a connection");
-            // One end has hung up: so does the other.
+            // Ignore errors: when one end disconnects, the other is closed too.
             std::thread::spawn(move || lead(client, site, target));
         }
     });

@@ -1,4 +1,4 @@
-//! Rows that Flink left, as its recorded jobs and queries have them, and whether ours are the same.
+//! Loads the recorded results of Flink's jobs and queries, and compares EdgeFlow's results with them.
 
 use crate::table::{Object, add_up, objects};
 use serde_json::Value;
@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 /// A query that `flink/random/compare.py` recorded.
 pub struct Case {
-    /// Its file and its place there.
+    /// The query's file and its position in that file.
     pub name: String,
-    /// For `${dir}`.
+    /// The value of `${dir}`.
     pub folder: PathBuf,
     pub query: String,
     /// The whole job: options, tables, query.
@@ -16,8 +16,8 @@ pub struct Case {
     pub rows: Vec<Object>,
 }
 
-/// The queries of a file, which stand between empty lines: options, the query, and a line for each row. Their tables are in
-/// `tables.sql` beside it.
+/// Parses the queries of a file, which are separated by empty lines: options, the query, and one line per row. Their
+/// tables are defined in `tables.sql` in the same folder.
 pub fn cases(file: &Path) -> Vec<Case> {
     let text = |path: &Path| std::fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     let (tables, queries) = (text(&file.with_file_name("tables.sql")), text(file));
@@ -35,7 +35,7 @@ pub fn cases(file: &Path) -> Vec<Case> {
     queries.split("\n\n").filter(|case| !case.trim().is_empty()).enumerate().map(case).collect()
 }
 
-/// The rows that a run of a query leaves on standard output: those of a changelog are added up.
+/// Parses the result that a query printed on standard output. A changelog is materialized.
 pub fn left(printed: &str) -> Result<Vec<Object>, String> {
     let kind = |mut row: Object| {
         let kind = row.remove("_op").and_then(|kind| Some(kind.as_str()?.to_string()));
@@ -44,7 +44,7 @@ pub fn left(printed: &str) -> Result<Vec<Object>, String> {
     add_up(objects(printed.trim()).into_iter().map(kind).collect())
 }
 
-/// The first row that one of them has alone.
+/// Returns an error with the first row that only one side has.
 pub fn difference(found: Vec<Object>, mut expected: Vec<Object>) -> Result<(), String> {
     for row in found {
         match expected.iter().position(|other| same_row(&row, other)) {
@@ -59,14 +59,14 @@ pub fn same_row(a: &Object, b: &Object) -> bool {
     a.len() == b.len() && a.iter().all(|(name, value)| b.get(name).is_some_and(|other| same(value, other)))
 }
 
-/// Numbers by value, times by their moment, all else exactly.
+/// Compares numbers by value, timestamps by instant, and everything else exactly.
 pub fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Object(a), Value::Object(b)) => same_row(a, b),
         (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b)),
         (Value::Number(a), Value::Number(b)) if a.is_f64() || b.is_f64() => {
             let (a, b) = (a.as_f64().unwrap_or(f64::NAN), b.as_f64().unwrap_or(f64::NAN));
-            // What is left of a variance of equal numbers is next to nothing.
+            // The absolute tolerance covers the rounding error in the variance of equal numbers.
             a == b || (a - b).abs() <= f64::max(1e-9 * a.abs().max(b.abs()), 1e-12)
         }
         (Value::String(a), Value::String(b)) => a == b || moment(a).is_some_and(|a| Some(a) == moment(b)),
@@ -74,7 +74,7 @@ pub fn same(a: &Value, b: &Value) -> bool {
     }
 }
 
-/// `2026-01-01 00:00:00.50` and `2026-01-01T00:00:00.5` are the same.
+/// Normalizes a timestamp, so that `2026-01-01 00:00:00.50` and `2026-01-01T00:00:00.5` are equal.
 fn moment(text: &str) -> Option<String> {
     let (plain, zone) = text.strip_suffix('Z').map_or((text, ""), |plain| (plain, "Z"));
     let is_time = plain.len() >= 19

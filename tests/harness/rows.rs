@@ -1,12 +1,12 @@
-//! Rows as text, compared without order, duplicates counting, numbers within a relative tolerance.
+//! Compares rows of strings as multisets, with a relative tolerance for numbers.
 
 use serde_json::Value;
 use std::path::Path;
 
-/// One row, in the order of the expected columns. NULL is the empty text.
+/// One row, in the order of the expected columns. NULL is the empty string.
 pub type Row = Vec<String>;
 
-/// Parses CSV without embedded newlines, first line names.
+/// Parses CSV that has a header line and no embedded newlines.
 pub fn csv(text: &str) -> (Vec<String>, Vec<Row>) {
     let mut lines = text.lines().map(split_csv);
     let header = lines.next().expect("a header line");
@@ -32,7 +32,7 @@ fn split_csv(line: &str) -> Row {
     fields
 }
 
-/// The lines of NDJSON text, each with the values of `columns`.
+/// Parses NDJSON into rows with the values of `columns`.
 pub fn ndjson(text: &str, columns: &[String]) -> Vec<Row> {
     text.lines()
         .filter(|line| !line.is_empty())
@@ -53,7 +53,7 @@ pub fn ndjson(text: &str, columns: &[String]) -> Vec<Row> {
         .collect()
 }
 
-/// All visible files of a sink's directory, one after the other.
+/// The concatenated contents of all visible files in a sink's directory.
 pub fn directory(path: &Path) -> String {
     let mut text = String::new();
     let mut entries: Vec<_> = match std::fs::read_dir(path) {
@@ -74,7 +74,7 @@ fn number(text: &str) -> Option<f64> {
     text.parse().ok()
 }
 
-/// Equal as text, or as numbers within `tolerance`, relative above 1 and absolute below.
+/// Whether the values are equal as strings, or as numbers within `tolerance` (relative above 1, absolute below).
 fn same(a: &str, b: &str, tolerance: f64) -> bool {
     a == b
         || matches!((number(a), number(b)), (Some(x), Some(y)) if (x - y).abs() <= tolerance * x.abs().max(y.abs()).max(1.0))
@@ -89,9 +89,9 @@ pub fn assert_same(what: &str, mut found: Vec<Row>, mut expected: Vec<Row>, tole
     }
 }
 
-/// Ok, or the first difference in words.
+/// Returns a description of the first difference, if there is one.
 pub fn compare(found: &mut [Row], expected: &mut [Row], tolerance: f64) -> Result<(), String> {
-    // Text that differs only in the last digits of a double must not change a row's place in the order.
+    // Sort without doubles: a difference in their last digits must not change a row's position.
     let key = |row: &Row| -> Row {
         row.iter().map(|v| if v.contains('.') && number(v).is_some() { String::new() } else { v.clone() }).collect()
     };

@@ -1,6 +1,6 @@
-//! An S3 server on this machine: `s3s-fs` over a directory, with what it lacks for our promises. Puts are one at a
-//! time, because it checks a condition and acts on it in two steps; it can go down and come back on the same port; and
-//! it can be of the kind that ignores `If-None-Match`.
+//! A local S3 server: `s3s-fs` over a directory, with additions that the tests need. Puts are serialized, because
+//! `s3s-fs` checks a condition and writes in two steps; the server can stop and restart on the same port; and it can
+//! ignore `If-None-Match`, as some stores do.
 
 use hyper_util::rt::TokioIo;
 use s3s::auth::SimpleAuth;
@@ -22,7 +22,7 @@ pub struct Server {
     directory: tempfile::TempDir,
     service: S3Service,
     address: SocketAddr,
-    /// None while it is down.
+    /// None while the server is down.
     runtime: Option<Runtime>,
 }
 
@@ -31,7 +31,7 @@ impl Server {
         Server::with(false)
     }
 
-    /// It overwrites objects whatever the request's conditions say.
+    /// Starts a server that ignores the conditions of requests and always overwrites objects.
     pub fn start_ignoring_conditions() -> Server {
         Server::with(true)
     }
@@ -55,15 +55,15 @@ impl Server {
         server
     }
 
-    /// Goes down: connections break, new ones are refused.
+    /// Stops the server: open connections break, and new ones are refused.
     pub fn down(&mut self) {
         if let Some(runtime) = self.runtime.take() {
-            // Waits for the listener to go, so that the port is free for the next.
+            // Wait until the listener is closed, so that the port is free for the next start.
             runtime.shutdown_timeout(Duration::from_secs(10));
         }
     }
 
-    /// Comes (back) up, on the port it had.
+    /// Starts or restarts the server on the same port.
     pub fn up(&mut self) {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a runtime starts");
@@ -83,12 +83,12 @@ impl Server {
         self.address
     }
 
-    /// SET statements that lead a job here; the keys are in the environment of [`Server::environment`].
+    /// SET statements that point a job to this server. The credentials are in the variables of [`Server::environment`].
     pub fn options(&self) -> String {
         self.options_by(self.address)
     }
 
-    /// By way of a proxy.
+    /// Like `options`, but connecting through a proxy.
     pub fn options_by(&self, proxy: SocketAddr) -> String {
         format!(
             "SET 'state.store.endpoint' = 'http://{}';
@@ -103,7 +103,7 @@ impl Server {
         [("EF_TEST_ACCESS", ACCESS_KEY), ("EF_TEST_SECRET", SECRET_KEY)]
     }
 
-    /// Where an object lies as a file.
+    /// The path of the file that backs an object.
     pub fn file(&self, object: &str) -> PathBuf {
         self.directory.path().join(BUCKET).join(object)
     }
@@ -121,7 +121,7 @@ impl Server {
 }
 
 fn files(folder: &Path, found: &mut Vec<PathBuf>) {
-    // What is listed may be deleted meanwhile.
+    // A listed entry may be deleted concurrently.
     for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
         let path = entry.path();
         if path.is_dir() { files(&path, found) } else { found.push(path) }
@@ -146,7 +146,7 @@ struct Store {
 impl S3 for Store {
     async fn put_object(&self, mut request: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
         let _one_at_a_time = self.put.lock().await;
-        // Left to itself it would make the bucket.
+        // `s3s-fs` would create a missing bucket.
         if !self.root.join(&request.input.bucket).is_dir() {
             return Err(s3s::s3_error!(NoSuchBucket, "the bucket does not exist"));
         }

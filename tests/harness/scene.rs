@@ -1,5 +1,5 @@
-//! A scene is a script of `coordinator/ui/tests` that uses the web page in Chromium as a person does. It asks the test for what
-//! happens outside of the browser, such as a kill.
+//! Runs scenes: scripts in `coordinator/ui/tests` that operate the web UI in Chromium as a user does. A scene asks the
+//! test to perform actions outside the browser, such as killing a process.
 
 use crate::chromium::Chromium;
 use crate::missing::missing;
@@ -20,7 +20,7 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../coordinator/ui")
 }
 
-/// Makes one script of all scenes, and returns the path of node.
+/// Bundles all scenes into one script, and returns the path of `node`.
 fn bundle() -> Result<PathBuf, String> {
     let (node, npm) = (programs::find("node", "nodejs")?, programs::find("npm", "npm")?);
     if !folder().join("node_modules").is_dir() {
@@ -33,7 +33,7 @@ fn bundle() -> Result<PathBuf, String> {
 }
 
 impl Scenes {
-    /// None, and `what` is said not to have run, where the machine lacks Chromium or Node.js.
+    /// Finds Chromium and Node.js. If either is missing, reports the test `what` as skipped and returns None.
     #[track_caller]
     pub fn find(what: &str) -> Option<Scenes> {
         static BUNDLED: OnceLock<Result<PathBuf, String>> = OnceLock::new();
@@ -41,7 +41,8 @@ impl Scenes {
         Some(Scenes { node: BUNDLED.get_or_init(bundle).clone().map_err(|lack| missing(what, &lack)).ok()?, chromium })
     }
 
-    /// Plays a scene to its end, and returns what it has noted. `given` has at least `url`. `act` does what the scene asks for.
+    /// Runs a scene to its end and returns its notes. `given` must contain `url`. `act` performs the actions that the
+    /// scene requests.
     #[track_caller]
     pub fn play(&self, scene: &str, given: Value, mut act: impl FnMut(&str)) -> Vec<String> {
         let home = tempfile::tempdir().expect("a temporary directory");
@@ -58,7 +59,7 @@ impl Scenes {
             .stderr(std::fs::File::create(&errors).expect("it is ours"));
         dies_with_us(&mut command);
         let mut script = command.spawn().expect("node starts");
-        // The script ends when its input is closed, also by a panic here.
+        // The script exits when its standard input is closed, including by a panic here.
         let (mut answers, mut notes) = (script.stdin.take().expect("piped"), Vec::new());
         for line in BufReader::new(script.stdout.take().expect("piped")).lines().map_while(Result::ok) {
             match line.strip_prefix("ask ") {

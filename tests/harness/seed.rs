@@ -2,7 +2,7 @@
 
 use rand::Rng;
 
-/// `EDGEFLOW_SEED`, or another one at every run; printed, so that a failure can be repeated.
+/// Returns `EDGEFLOW_SEED`, or a random seed. The seed is printed, so that a failure can be reproduced.
 pub fn seed() -> u64 {
     let seed = match std::env::var("EDGEFLOW_SEED") {
         Ok(text) => text.parse().expect("EDGEFLOW_SEED is a number"),

@@ -1,6 +1,6 @@
-//! Real servers of others that the connectors speak with: Apache Kafka, Mosquitto, Redis and databases. Each runs on free
-//! ports of this machine, can be killed, stopped, frozen and started again on the same ports and data, and ends with the tests.
-//! And a web service within the test itself.
+//! Real third-party servers for the connector tests: Apache Kafka, Mosquitto, Redis and databases. Each runs on free
+//! local ports, can be killed, stopped, frozen and restarted with the same ports and data, and exits with the tests.
+//! There is also an in-process HTTP server.
 
 pub mod certificates;
 pub mod duckdb;

@@ -1,5 +1,5 @@
-//! The recorded cases in `../shared`, which a user's clone does not have. Tests run them whenever the folder is there
-//! and say how many they ran.
+//! The recorded cases in `../shared`, which a user's clone does not have. Tests run them whenever the folder exists,
+//! and print how many they ran.
 
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
@@ -15,12 +15,12 @@ pub fn folder() -> Option<PathBuf> {
     None
 }
 
-/// Told to whoever runs the tests, also when they pass: the test runner keeps back what is printed by macro.
+/// Prints a line that is shown even when the test passes, unlike the output of `println!`, which the test runner captures.
 pub fn say(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
 
-/// The text of a file, unpacked if its name ends in `.gz`.
+/// Reads a file as a string, decompressing it if its name ends in `.gz`.
 pub fn text(path: &Path) -> String {
     let bytes = std::fs::read(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     if path.extension().is_some_and(|e| e == "gz") {
@@ -31,7 +31,7 @@ pub fn text(path: &Path) -> String {
     String::from_utf8(bytes).expect("text")
 }
 
-/// `<name>` or `<name>.gz`, whichever is there.
+/// The path of `<name>` or `<name>.gz`, whichever exists.
 pub fn either(folder: &Path, name: &str) -> PathBuf {
     let plain = folder.join(name);
     if plain.exists() { plain } else { folder.join(format!("{name}.gz")) }

@@ -1,4 +1,4 @@
-//! What a run wrote, as JSON objects; a changelog added up to the table that it describes; the run's own figures.
+//! Parses a run's output: rows as JSON objects, changelogs materialized into tables, and the run's summary.
 
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -6,7 +6,7 @@ use std::path::Path;
 
 pub type Object = Map<String, Value>;
 
-/// The lines of NDJSON text.
+/// Parses NDJSON into objects.
 #[track_caller]
 pub fn objects(text: &str) -> Vec<Object> {
     text.lines()
@@ -14,14 +14,14 @@ pub fn objects(text: &str) -> Vec<Object> {
         .collect()
 }
 
-/// What `--summary-json` wrote.
+/// Reads the file that `--summary-json` wrote.
 #[track_caller]
 pub fn json(path: &Path) -> Value {
     let text = std::fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     serde_json::from_str(&text).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }
 
-/// The changes of standard output, as (kind, row).
+/// Parses the changelog printed on standard output into (kind, row) pairs.
 pub fn changes(text: &str) -> Vec<(String, Object)> {
     let split = |mut object: Object| {
         let kind = object.remove("_op").and_then(|op| Some(op.as_str()?.to_string())).expect("every change has `_op`");
@@ -30,7 +30,8 @@ pub fn changes(text: &str) -> Vec<(String, Object)> {
     objects(text).into_iter().map(split).collect()
 }
 
-/// Adds up changes, in order; Err names the first that does not fit what came before it.
+/// Materializes a changelog by applying its changes in order. The error names the first change that is inconsistent
+/// with the earlier ones.
 pub fn add_up(changes: Vec<(String, Object)>) -> Result<Vec<Object>, String> {
     let mut table: BTreeMap<String, (u64, Object)> = BTreeMap::new();
     for (kind, row) in changes {
@@ -51,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_add_up_and_what_does_not_fit_is_seen() {
+    fn changelog_is_materialized_and_inconsistencies_are_detected() {
         let line = |op: &str, n: i64| format!("{{\"_op\":\"{op}\",\"n\":{n}}}\n");
         let text = line("+I", 1) + &line("-U", 1) + &line("+U", 2) + &line("+I", 3) + &line("-D", 3);
         let table = add_up(changes(&text)).expect("it fits");

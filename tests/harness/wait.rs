@@ -1,14 +1,14 @@
-//! Waiting for something to come true, without a fixed sleep: looks every few milliseconds until a limit.
+//! Waits for conditions without fixed sleeps, by polling until a timeout.
 
 use std::time::{Duration, Instant};
 
-/// Between two looks. A look may cost a process (`efctl get`), and two cores are shared with what is looked at.
+/// The polling interval. A poll may start a process (`efctl get`), and shares two cores with the system under test.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Enough for anything that comes at all, on a machine with other things to do.
+/// A timeout that is long enough for anything that will happen at all, even on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
-/// What `look` finds before the limit has passed.
+/// Polls `look` until it returns a value; None after `limit`.
 pub fn found<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + limit;
     loop {
@@ -22,17 +22,17 @@ pub fn found<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) -> Option<
     }
 }
 
-/// Whether `condition` came true before the limit.
+/// Polls `condition`, and returns whether it became true within `limit`.
 pub fn until(limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
     found(limit, || condition().then_some(())).is_some()
 }
 
-/// Lets a fault last. Not for waiting: what is awaited has a condition.
+/// Sleeps for the duration of a fault. To wait for something, poll a condition instead.
 pub fn lasting(duration: Duration) {
     until(duration, || false);
 }
 
-/// Gives the cores to others for a moment. It may return early; whoever calls looks again.
+/// Sleeps briefly to free the CPU. May return early, so the caller must check its condition again.
 pub fn nap(moment: Duration) {
     std::thread::park_timeout(moment);
 }

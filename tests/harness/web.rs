@@ -1,4 +1,4 @@
-//! Requests to servers: the pages of a coordinator, as a probe, a script or Prometheus reads them, and others.
+//! HTTP requests to a coordinator, as a health probe, a script or Prometheus makes them, and to other servers.
 
 use anyhow::{Context, Result};
 use serde_json::Value;
@@ -19,21 +19,21 @@ impl Page {
     }
 }
 
-/// A value in the query of an address.
+/// Percent-encodes a value for a URL's query string.
 pub fn encoded(value: &str) -> String {
     value.bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 
-/// `address`: as in the line `ready … http=ADDRESS`.
+/// Sends a GET request. `address`: as in the line `ready … http=ADDRESS`.
 pub fn page(address: &str, path: &str) -> Result<Page> {
     page_of(address, address, path)
 }
 
-/// As one who knows the coordinator by the name `host`.
+/// Like `page`, with `host` as the Host header.
 pub fn page_of(host: &str, address: &str, path: &str) -> Result<Page> {
     let mut socket = TcpStream::connect(address).with_context(|| format!("nobody listens at {address}"))?;
     socket.set_read_timeout(Some(Duration::from_secs(60)))?;
-    // The server hangs up behind the answer.
+    // With HTTP/1.0 the server closes the connection after the response.
     write!(socket, "GET {path} HTTP/1.0\r\nHost: {host}\r\n\r\n")?;
     let mut text = String::new();
     socket.read_to_string(&mut text)?;
@@ -42,7 +42,7 @@ pub fn page_of(host: &str, address: &str, path: &str) -> Result<Page> {
     Ok(Page { status: status.with_context(|| format!("no status: {head}"))?, body: body.into() })
 }
 
-/// One request on a connection of its own, to a server that speaks HTTP/1.1.
+/// Sends one HTTP/1.1 request on a new connection.
 pub fn ask(address: &str, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Result<Page> {
     let mut socket = TcpStream::connect(address).with_context(|| format!("nobody listens at {address}"))?;
     socket.set_read_timeout(Some(Duration::from_secs(60)))?;

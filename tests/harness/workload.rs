@@ -1,8 +1,9 @@
-//! The input of the exactly-once tests and the job over it. Every row says where it stands: (source, partition, seq).
+//! The input and the job of the exactly-once tests. Every row is identified by (source, partition, seq).
 //!
-//! A partition is one file, moved into the followed directory in one step, and its rows are out of order by less than the
-//! watermark's delay; partitions follow each other in event time. So no row is ever late, whatever fails when, and each
-//! window has one right result. With Kafka on both sides ([`Medium`]), a partition goes to one of the input topic's.
+//! A partition is one file, moved atomically into the monitored directory. Its rows are out of order by less than the
+//! watermark's delay, and partitions follow each other in event time. So no row is ever late, whatever fails, and each
+//! window has exactly one correct result. With Kafka as source and sink ([`Medium`]), each partition is written to one
+//! partition of the input topic.
 
 mod hook;
 mod kafka;
@@ -19,9 +20,9 @@ use std::path::{Path, PathBuf};
 
 /// Event time that one partition covers.
 const PARTITION_MS: i64 = 1000;
-/// Rows are at most this much before their place in order; less than the delay of the job's watermark.
+/// Maximum out-of-orderness of rows; less than the delay of the job's watermark.
 const JITTER_MS: i64 = 900;
-/// Of the job's tumbling windows.
+/// Size of the job's tumbling windows.
 pub const WINDOW_MS: i64 = 2000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +41,7 @@ impl Row {
     }
 }
 
-/// Key as it stands in the rows.
+/// Formats a key as it appears in the rows.
 pub fn key_text(key: u32) -> String {
     format!("key-{key}")
 }
@@ -58,7 +59,7 @@ impl Workload {
         Workload { seed, source: "a".into(), rows_per_partition: 200, keys: 40 }
     }
 
-    /// The same rows for the same seed and number.
+    /// Generates one partition. The rows depend only on the seed and `number`.
     pub fn partition(&self, number: u32) -> Vec<Row> {
         let mut rng = SmallRng::seed_from_u64(self.seed ^ (u64::from(number) << 32 | 0x5eed));
         let start = BASE_MS + i64::from(number) * PARTITION_MS;
@@ -96,16 +97,16 @@ pub fn ndjson(rows: &[Row]) -> String {
 /// Where the job reads from and writes to.
 #[derive(Clone, Debug)]
 pub enum Medium {
-    /// Directories below the job's own.
+    /// Subdirectories of the job's directory.
     Files,
     Kafka(Topics),
 }
 
-/// Gives partitions to a running job, one after the other.
+/// Feeds input partitions to a running job, one after the other.
 pub struct Feeder {
     workload: Workload,
     to: To,
-    /// All rows that were given.
+    /// All rows fed so far.
     pub fed: Vec<Row>,
     next: u32,
 }
@@ -116,7 +117,7 @@ enum To {
 }
 
 impl Feeder {
-    /// Feeds the directory of [`Job::input`], or the input's topic.
+    /// Creates a feeder that writes to the directory [`Job::input`], or to the input topic.
     pub fn new(workload: Workload, job: &Job) -> Feeder {
         let to = match &job.medium {
             Medium::Files => {
@@ -128,14 +129,14 @@ impl Feeder {
         Feeder { workload, to, fed: Vec::new(), next: 0 }
     }
 
-    /// Does not wait for a broker: rows come when it does.
+    /// Feeds more partitions. Does not wait for a broker that is down: the rows arrive when it is back.
     pub fn feed(&mut self, partitions: u32) {
         for _ in 0..partitions {
             let rows = self.workload.partition(self.next);
             match &self.to {
                 To::Directory(directory) => {
                     let name = format!("{:06}.ndjson", self.next);
-                    // Names with a dot are no files of the table; a rename shows the whole file at once.
+                    // The source ignores names that start with a dot, and the rename makes the complete file appear atomically.
                     let hidden = directory.join(format!(".{name}"));
                     std::fs::write(&hidden, ndjson(&rows)).expect("the test's own directory is writable");
                     std::fs::rename(hidden, directory.join(name)).expect("same directory");
@@ -147,30 +148,30 @@ impl Feeder {
         }
     }
 
-    /// The partitions from this one on are gone with their disk: their rows are no longer among those that were given.
+    /// Marks the partitions starting at `from` as lost with their disk: removes their rows from `fed` and returns them.
     pub fn lose(&mut self, from: u32) -> Vec<Row> {
         let (lost, fed) = std::mem::take(&mut self.fed).into_iter().partition(|row| row.partition >= from);
         self.fed = fed;
         lost
     }
 
-    /// Partitions given so far.
+    /// Number of partitions fed so far.
     pub fn partitions(&self) -> u32 {
         self.next
     }
 }
 
-/// The job of the exactly-once tests: three outputs over one followed input.
+/// The job of the exactly-once tests: one monitored input and three outputs.
 #[derive(Clone, Debug)]
 pub struct Job {
-    /// Input and outputs lie in `in`, `echo`, `sums` and `windows` of it.
+    /// Contains the input and output directories: `in`, `echo`, `sums` and `windows`.
     pub directory: PathBuf,
     pub medium: Medium,
     pub backend: String,
     pub checkpoint_interval: String,
-    /// More SET statements.
+    /// Extra SET statements.
     pub settings: String,
-    /// More statements, behind its own.
+    /// Extra statements, appended to the job's SQL.
     pub more: String,
 }
 
@@ -202,12 +203,12 @@ impl Job {
         self.directory.join("windows")
     }
 
-    /// Of the second version.
+    /// The output directory that the second version of the job adds.
     pub fn counts(&self) -> PathBuf {
         self.directory.join("counts")
     }
 
-    /// Restarts and failed checkpoints are what is tested, so neither ends the job.
+    /// The start of the job's SQL. Neither restarts nor failed checkpoints fail the job, since they are what is tested.
     fn head(&self) -> String {
         let Job { backend, checkpoint_interval, settings, .. } = self;
         let input = match &self.medium {
@@ -234,7 +235,7 @@ CREATE TABLE input (
         )
     }
 
-    /// `key`: the columns that keep rows in order.
+    /// DDL of an output table. `key`: rows with the same values in these columns stay in order.
     fn table(&self, path: &Path, columns: &str, key: &str, format: &str) -> String {
         let name = path.file_name().and_then(|name| name.to_str()).expect("outputs have plain names");
         let with = match &self.medium {
@@ -265,8 +266,8 @@ FROM TABLE(TUMBLE(TABLE input, DESCRIPTOR(ts), INTERVAL '2' SECOND)) GROUP BY k,
             + &self.more
     }
 
-    /// The next version of the same job: `echo` has a column more, and there is another output with an operator of its
-    /// own. What the operators of the first version have counted goes on.
+    /// The next version of the same job: `echo` has an extra column, and there is another output with its own operator.
+    /// The operators of the first version keep their state.
     pub fn sql_version_2(&self) -> String {
         let columns = "source STRING, `partition` INT, seq INT, k STRING, amount BIGINT, twice BIGINT";
         self.head()
@@ -288,7 +289,7 @@ mod tests {
         let workload = Workload::new(3);
         assert_eq!(workload.partitions(5), workload.partitions(5));
         assert_ne!(workload.partitions(5), Workload::new(4).partitions(5));
-        // In the order of the files: the watermark is 3 s behind the greatest time so far.
+        // Check in file order: the watermark lags the maximum timestamp so far by 3 s.
         let mut greatest = i64::MIN;
         for row in workload.partitions(30) {
             assert!(row.ts > greatest.saturating_sub(3000), "{row:?} is late");

@@ -1,4 +1,4 @@
-//! The pages of the manual, taken apart: examples with their place, links with what they point to, tables.
+//! Parses the pages of the manual into examples with their line numbers, links with their targets, and tables.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ pub fn root() -> PathBuf {
 }
 
 pub struct Page {
-    /// `docs/run.md`.
+    /// The page's path, such as `docs/run.md`.
     pub name: String,
     pub text: String,
 }
@@ -23,7 +23,7 @@ pub fn pages() -> Vec<Page> {
     names.iter().map(|name| Page { name: name.clone(), text: read(name) }).collect()
 }
 
-/// Lines that stand in the page as code.
+/// A code block of a page.
 #[derive(Debug)]
 pub struct Example {
     pub line: usize,
@@ -31,7 +31,7 @@ pub struct Example {
 }
 
 impl Page {
-    /// Between fences, or indented behind an empty line.
+    /// The page's code blocks: fenced, or indented after an empty line.
     pub fn examples(&self) -> Vec<Example> {
         let mut examples: Vec<Example> = Vec::new();
         let (mut fenced, mut open, mut before) = (false, false, "");
@@ -56,14 +56,14 @@ impl Page {
         examples
     }
 
-    /// Lines of tables, each with its cells.
+    /// The rows of the page's tables, each as a list of cells.
     pub fn rows(&self) -> impl Iterator<Item = Vec<String>> {
         let lines = self.text.lines().filter_map(|line| line.strip_prefix("| ")?.strip_suffix(" |"));
         let cell = |cell: &str| cell.trim().replace('\u{1}', "|");
         lines.map(move |line| line.replace("\\|", "\u{1}").split(" | ").map(cell).collect())
     }
 
-    /// The options in its tables, each with the text of the column `default`.
+    /// The options in the page's tables, each with its cell in the column `default`.
     pub fn options(&self) -> Vec<(String, String)> {
         let (mut options, mut column) = (Vec::new(), None);
         for line in self.text.lines() {
@@ -74,7 +74,7 @@ impl Page {
                 column = cells.iter().position(|cell| *cell == "default");
             } else if let Some(default) = column.map(|column| cells[column]).filter(|_| cells[0].starts_with('`')) {
                 let names: Vec<&str> = cells[0].split('`').skip(1).step_by(2).collect();
-                // `10 s` for all, or `10 s`, `30 s` for one after the other.
+                // A row may have one default for all its options (`10 s`), or one for each (`10 s`, `30 s`).
                 let defaults: Vec<&str> = default.split(", ").collect();
                 let each = defaults.len() == names.len();
                 let of = |at: usize| if each { defaults[at] } else { default };
@@ -84,12 +84,12 @@ impl Page {
         options
     }
 
-    /// What its links point to: `run.md#the-summary`, `#options`.
+    /// The targets of the page's links, such as `run.md#the-summary` or `#options`.
     pub fn links(&self) -> impl Iterator<Item = &str> {
         self.text.split("](").skip(1).filter_map(|rest| rest.split(')').next())
     }
 
-    /// The names by which headings are linked.
+    /// The anchors of the page's headings.
     pub fn anchors(&self) -> Vec<String> {
         let headings = self.text.lines().filter(|line| line.starts_with('#'));
         let kept = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');

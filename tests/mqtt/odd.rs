@@ -1,4 +1,4 @@
-//! Messages that are no rows: a broker sends them again after every start, so they must not be the end of a job.
+//! Messages that are not valid rows. A broker redelivers them after every start, so they must not block a job forever.
 
 use super::*;
 
@@ -36,7 +36,7 @@ fn text_and_a_retained_message_that_is_removed_stop_neither_a_job_nor_its_next_s
 }
 
 #[test]
-fn job_that_is_to_fail_for_a_message_goes_on_behind_it_at_the_next_start() {
+fn job_failed_by_a_message_resumes_after_it() {
     let Some(broker) = start_broker(Options::default()) else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     let sql = job(&url(&broker), ", 'topic' = 'sensors/#', 'on-error' = 'fail'");
@@ -54,7 +54,7 @@ fn job_that_is_to_fail_for_a_message_goes_on_behind_it_at_the_next_start() {
 }
 
 #[test]
-fn numbers_and_switches_are_messages_of_their_own() {
+fn bare_numbers_and_booleans_are_valid_messages() {
     let Some(broker) = start_broker(Options::default()) else { return };
     let work = tempfile::tempdir().expect("a temporary directory");
     let sql = format!(

@@ -1,4 +1,4 @@
-//! A publisher that knows which of its messages the broker has taken.
+//! An MQTT publisher that tracks which of its messages the broker has acknowledged.
 
 use anyhow::Result;
 use ef_tests::servers::mosquitto::{Login, Session};
@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// So many are sent before their acknowledgements are awaited.
+/// Number of messages sent before waiting for their acknowledgements.
 const BURST: u64 = 100;
 
-/// Publishes `{"id":n}` at QoS 1, n from 0. When the connection is lost, it goes back: to what the broker has not taken, and
-/// behind that as far as a broker that was killed may have forgotten what it took.
+/// Publishes `{"id":n}` at QoS 1, with n from 0. After a lost connection it rewinds to the first unacknowledged
+/// message, and further to cover acknowledged messages that a killed broker may have lost.
 pub struct Publisher {
     messages: Arc<Messages>,
     thread: Option<JoinHandle<()>>,
@@ -24,13 +24,13 @@ struct Messages {
     count: u64,
     per_second: u64,
     back: u64,
-    /// In order: all below have been taken.
+    /// Number of acknowledged messages: the broker has accepted all lower ids.
     taken: AtomicU64,
     stopped: AtomicBool,
 }
 
 impl Publisher {
-    /// `per_second` messages, up to `count`; `back`: so many are sent again after each lost connection.
+    /// Publishes `per_second` messages per second, `count` in total. `back` messages are resent after each lost connection.
     pub fn start(port: u16, topic: &'static str, count: u64, per_second: u64, back: u64) -> Publisher {
         let (taken, stopped) = (AtomicU64::new(0), AtomicBool::new(false));
         let messages = Arc::new(Messages { port, topic, count, per_second, back, taken, stopped });
@@ -47,18 +47,18 @@ impl Publisher {
         Publisher { messages, thread: Some(std::thread::spawn(run)) }
     }
 
-    /// How many messages the broker has taken.
+    /// Number of messages that the broker has acknowledged.
     pub fn taken(&self) -> u64 {
         self.messages.taken.load(Ordering::Relaxed)
     }
 
-    /// Publishes no more, and says how many messages the broker has taken in all.
+    /// Stops publishing, and returns the total number of acknowledged messages.
     pub fn stop(self) -> u64 {
         self.messages.stopped.store(true, Ordering::Relaxed);
         self.finish()
     }
 
-    /// How many messages the broker has taken in all.
+    /// Waits until publishing has ended, and returns the total number of acknowledged messages.
     pub fn finish(mut self) -> u64 {
         self.thread.take().expect("once").join().expect("no panic");
         self.taken()
@@ -76,7 +76,7 @@ impl Messages {
         self.taken.load(Ordering::Relaxed) < self.count && !self.stopped.load(Ordering::Relaxed)
     }
 
-    /// Until the connection is lost or nothing is left.
+    /// Publishes until the connection is lost or no messages are left.
     fn publish(&self) -> Result<()> {
         let mut session = Session::open(self.port, &Login::new("publisher"))?;
         let (since, first) = (Instant::now(), self.taken.load(Ordering::Relaxed));

@@ -1,9 +1,10 @@
-//! What a job leaves at a broker, who goes on with it, and what happens when more waits there than the broker keeps.
+//! MQTT sessions: what a job leaves at the broker, which job resumes it, and what happens when the backlog exceeds the
+//! broker's limit.
 
 use super::*;
 use ef_tests::cluster::{self, Cluster};
 
-/// Prints each message as it comes, and takes a checkpoint only when one is wanted.
+/// SQL that prints each message on arrival, and takes checkpoints only on demand.
 fn printing(url: &str, options: &str) -> String {
     format!(
         "SET 'execution.checkpointing.interval' = '1 h';
@@ -17,10 +18,10 @@ fn printed(work: &Path) -> usize {
     std::fs::read_to_string(work.join(".stdout")).unwrap_or_default().lines().count()
 }
 
-/// So many messages Mosquitto keeps for a client in any case.
+/// Number of messages that Mosquitto queues for a client by default.
 const KEPT: usize = 1_000;
 
-/// Publishes messages 0 to `count`, never more than the broker keeps, and waits until the job has printed them.
+/// Publishes messages 0 to `count`, never more at once than the broker queues, and waits until the job has printed them.
 #[track_caller]
 fn all_come(broker: &Mosquitto, work: &Path, count: usize) {
     let mut session = broker.session(&Login::new("publisher")).expect("it connects");
@@ -36,7 +37,7 @@ fn all_come(broker: &Mosquitto, work: &Path, count: usize) {
 }
 
 #[test]
-fn job_that_nobody_can_resume_keeps_no_share_of_the_messages() {
+fn non_resumable_job_keeps_no_share_of_the_messages() {
     for version in ["5", "3.1.1"] {
         let Some(broker) = start_broker(Options::default()) else { return };
         let work = tempfile::tempdir().expect("a temporary directory");
@@ -56,8 +57,8 @@ fn job_that_nobody_can_resume_keeps_no_share_of_the_messages() {
 
 #[test]
 fn broker_with_limits_of_its_own_drops_nothing_for_want_of_a_checkpoint() {
-    // Without a directory messages are acknowledged as they come; with a client id of its own the job could be resumed, so
-    // a checkpoint has to cover them, of 20 at a time with 3.1.1.
+    // Without a state directory, messages are acknowledged on arrival. With an explicit client id the job could be
+    // resumed, so a checkpoint has to cover the messages first, 20 at a time with MQTT 3.1.1.
     for (options, count) in [
         (", 'protocol.version' = '3.1.1'", 5_000),
         (", 'client.id' = 'me'", 5_000),
@@ -99,7 +100,7 @@ fn sink_with_the_client_id_of_a_source_leaves_it_its_messages() {
     running.wait().expect("it stops");
     let mut session = broker.session(&Login::new("publisher")).expect("it connects");
     session.publish("sensors/a", &[b"{\"id\":1}".to_vec()]).expect("it is taken");
-    // The same DDL, written by another job.
+    // Another job uses the same DDL as a sink.
     let writes = format!(
         "CREATE TABLE n (id BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '1', 'fields.id.kind' = 'sequence',
                                           'fields.id.start' = '2', 'fields.id.end' = '2');
@@ -137,12 +138,12 @@ fn savepoint_takes_the_session_and_the_log_to_the_next_job() {
     assert!(wait_for(work.path(), 2_000), "{} came\n{}", ids(work.path()).len(), cluster.tails());
     publish(2_000, 2_100);
     assert!(wait_for(work.path(), 2_100), "{} came\n{}", ids(work.path()).len(), cluster.tails());
-    // The name that the first job has in the broker's log.
+    // Find the first job's client id in the broker's log.
     let said = broker.said();
     let client = said.split(" as edgeflow-").nth(1).and_then(|rest| rest.split(' ').next()).expect("it has connected");
     cluster.drain(&second);
     assert!(ids(work.path()).values().all(|times| *times == 1), "some came twice");
-    // The second one has no savepoint to go on from: nobody needs the session any more.
+    // The second job ended without a savepoint, so its session is no longer needed and must be deleted.
     let login = Login::new(&format!("edgeflow-{client}"));
     let gone = || broker.session(&login).is_ok_and(|session| !session.was_there);
     assert!(wait::until(PATIENCE, gone), "{}", broker.log_tail(30));

@@ -1,11 +1,11 @@
-//! Figures at the changes of clocks and in silence, rows out of arrays, and calls that are refused.
+//! Edge cases of time-series aggregates: daylight saving changes, idle tables, rows unnested from arrays, and invalid calls.
 
 use ef_tests::Run;
 use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
 use serde_json::{Value, json};
 
-/// The values of the rows that a text prints, sorted. `input`: the file `in`.
+/// Runs `sql` and returns the sorted values of the printed rows. `input`: the contents of the file `in`.
 #[track_caller]
 fn rows(input: &str, sql: &str, columns: &[&str]) -> Value {
     let work = tempfile::tempdir().expect("a temporary directory");

@@ -1,4 +1,4 @@
-//! The commands of a cluster, each with every flag that the manual names, and what they print for people and for scripts.
+//! The cluster commands, each with every flag that the manual names, and their human-readable and JSON output.
 
 use super::{assert_fields, assert_has};
 use ef_tests::Run;
@@ -14,7 +14,7 @@ use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
 
-/// Counts numbers by their last digit, for ever.
+/// An unbounded job that counts numbers by their last digit.
 const SUMS: &str = "
 SET 'execution.checkpointing.interval' = '100 ms';
 SET 'execution.checkpointing.num-retained' = '3';
@@ -34,13 +34,13 @@ const STATE: &str = "path job job_name epoch triggered_at_ms max_parallelism byt
 const WORKER: &str = "id state tier site labels slots slots_free memory_bytes resident_bytes cpu_millis tasks cordoned
     seen_at_ms data_address version rows_in_per_second";
 
-/// What a command printed, having done what it should.
+/// Runs a command that must succeed, and returns its output.
 #[track_caller]
 fn said(ctl: &Ctl, args: &[&str]) -> String {
     ctl.efctl(args).success().stdout
 }
 
-/// A cluster over two tiers, and a job over both workers with the name `digits`; its id.
+/// Starts a cluster with two tiers, and a job named `digits` on both workers. Returns the cluster and the job's id.
 fn start(work: &Path) -> (Cluster, String) {
     let mut options = Options::patient(2);
     options.workers.iter_mut().for_each(|worker| worker.slots = 1);
@@ -55,7 +55,7 @@ fn start(work: &Path) -> (Cluster, String) {
 }
 
 #[test]
-fn what_commands_print_for_scripts_has_its_fields_and_for_people_its_columns() {
+fn command_output_has_documented_json_fields_and_columns() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let (cluster, id) = start(work.path());
     said(&cluster, &["savepoint", "create", "digits", "--wait"]);
@@ -100,7 +100,7 @@ fn what_commands_print_for_scripts_has_its_fields_and_for_people_its_columns() {
     assert_has(&said(&cluster, &["describe", "job", "digits"]), &[&id, "RUNNING", "Operators:", "Plan:", "Events:"]);
     assert_has(&said(&cluster, &["describe", "worker", "w2"]), &["plant-a/line-3", "Tasks:"]);
 
-    // The pages have the same.
+    // The HTTP API returns the same data.
     let http = cluster.http().to_string();
     let get = |path: &str| page(&http, path).expect("it answers");
     assert_eq!(get("/health").json()["status"], "ok");
@@ -130,12 +130,12 @@ fn what_commands_print_for_scripts_has_its_fields_and_for_people_its_columns() {
 }
 
 #[test]
-fn commands_do_to_jobs_and_workers_what_the_manual_says() {
+fn job_and_worker_commands_work_as_documented() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let (mut cluster, id) = start(work.path());
     let by_flag = Run::new(work.path(), &["--coordinator", cluster.url(), "get", "jobs"]).done().success();
     assert_has(&by_flag.stdout, &[&id]);
-    // They go on until the job ends, or for ever.
+    // These commands keep running until the job ends, or forever.
     let events = cluster.efctl_started(&["events", "digits", "-f"]);
     let logs = cluster.efctl_started(&["logs", "digits", "-f"]);
     let mut watched = cluster.efctl_started(&["get", "jobs", "-w", "-o", "json"]);
@@ -144,7 +144,7 @@ fn commands_do_to_jobs_and_workers_what_the_manual_says() {
     }
     assert_has(&said(&cluster, &["top", "workers"]), &["w1", "w2"]);
 
-    // Checkpoints lie where the job says, and as many are kept.
+    // Checkpoints are stored in the job's configured directory, and the configured number is retained.
     assert_has(&said(&cluster, &["checkpoint", "digits", "--wait"]), &["requested", "completed in"]);
     let own = work.path().join("own");
     let kept = || {
@@ -156,7 +156,7 @@ fn commands_do_to_jobs_and_workers_what_the_manual_says() {
     let is_below = |path: &Value, place: &Path| path.as_str().is_some_and(|path| Path::new(path).starts_with(place));
     assert!(kept.iter().all(|row| is_below(&row["path"], &own)), "{kept:?}");
 
-    // Savepoints too, unless another place is given.
+    // Savepoints also use the configured directory, unless the command names another.
     said(&cluster, &["savepoint", "create", "digits", "--wait"]);
     said(&cluster, &["savepoint", "create", "digits", "given", "--wait"]);
     let savepoints = cluster.json(&["savepoint", "list", "digits"]);
@@ -174,7 +174,7 @@ fn commands_do_to_jobs_and_workers_what_the_manual_says() {
     said(&cluster, &["savepoint", "dispose", &second]);
     assert!(wait::until(PATIENCE, || !Path::new(&second).exists()), "its files are gone");
 
-    // One operator alone, by its name.
+    // Rescale a single operator, selected by name.
     let operators = || cluster.json(&["describe", "job", "digits"])["operators"].as_array().expect("a list").clone();
     let aggregate = operators().into_iter().find(|operator| text(&operator["name"]).starts_with("GroupAggregate"));
     let name = text(&aggregate.expect("the query has one")["name"]);
@@ -207,7 +207,7 @@ fn commands_do_to_jobs_and_workers_what_the_manual_says() {
     assert!(wait::until(PATIENCE, || seen("RUNNING") && seen("FINISHED")), "{}", watched.printed());
     assert!(!watched.ended(), "it watches on");
 
-    // State without an operator is left behind only if that is said.
+    // State without a matching operator is dropped only if that is explicitly allowed.
     let file = cluster
         .write_sql("less", &SUMS.replace("MOD(n, 10), COUNT(*) FROM numbers GROUP BY MOD(n, 10)", "n, n FROM numbers"));
     let dir = format!("dir={}", work.path().display());
@@ -224,7 +224,7 @@ fn commands_do_to_jobs_and_workers_what_the_manual_says() {
 }
 
 #[test]
-fn job_restarts_as_its_file_says() {
+fn restart_strategy_follows_the_sql_file() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::start(work.path(), Options::patient(1));
     let kind = |kind: &str, options: &[(&str, &str)]| {
@@ -253,7 +253,7 @@ fn job_restarts_as_its_file_says() {
 }
 
 #[test]
-fn job_runs_on_the_tier_of_its_file_and_tells_of_bad_rows() {
+fn job_runs_on_configured_tier_and_reports_bad_rows() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let mut options = Options::patient(2);
     options.workers[1].tier = "gateway".into();
@@ -296,7 +296,7 @@ fn worker_without_an_id_keeps_the_one_that_it_made() {
 }
 
 #[test]
-fn cluster_on_this_machine_starts_by_one_command_and_goes_on_with_its_directory() {
+fn local_cluster_starts_with_one_command_and_resumes_from_its_directory() {
     let _permit = Permit::take();
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();

@@ -1,10 +1,10 @@
-//! Every option of a table that the manual names is taken, and changes the plan that workers run. What workers make of it is
-//! promised by the tests of each connector.
+//! Every table option that the manual names is accepted, and changes the plan that workers run. The tests of each
+//! connector cover the options' behaviour.
 
 use ef_tests::Run;
 use serde_json::Value;
 
-/// What a query does with the table.
+/// How a query uses the table.
 #[derive(Clone, Copy)]
 enum Used {
     Read,
@@ -12,12 +12,12 @@ enum Used {
     LookedUp,
 }
 
-/// Tables that are alike but for one option.
+/// A group of tables that differ in only one option.
 struct Family {
     columns: &'static str,
     with: &'static str,
     used: Used,
-    /// Each makes another plan than the first.
+    /// Each entry must produce a different plan than the first.
     options: &'static [&'static str],
 }
 
@@ -389,7 +389,7 @@ const FAMILIES: &[Family] = &[
 ];
 
 impl Family {
-    /// One file with a table for each option, `t0` and on, each in a query of its own.
+    /// SQL with one table per option, named `t0`, `t1` and so on, each used in its own query.
     fn sql(&self) -> String {
         let mut sql =
             "CREATE TABLE numbers (a STRING, n BIGINT, proc_time AS PROCTIME()) WITH ('connector' = 'datagen');
@@ -412,7 +412,7 @@ impl Family {
     }
 }
 
-/// What the plan says of a table, under the name of the first.
+/// The plan's description of a table, renamed to the first table so that descriptions can be compared.
 fn planned(plan: &Value, table: usize) -> Option<String> {
     let name = format!("\"t{table}\"");
     let text = |operator: &Value| format!("{} {}", operator["kind"], operator["constraint"]);

@@ -1,5 +1,5 @@
-//! One deployment on one worker: fetches state, builds tasks, carries commands to them and what they say to the session,
-//! uploads snapshots. As the worker's agent does, without its threads.
+//! Simulates the agent of one deployment on one worker, without threads: fetches state, builds tasks, forwards commands
+//! to them and their events to the session, and uploads snapshots.
 
 use super::jobs::{Planned, decode};
 use super::models::{Offered, refusal};
@@ -17,20 +17,20 @@ use ef_worker::agent::rules::Event as Step;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// A store that answers nothing is asked again so many times.
+/// Number of retries when the store is unavailable.
 const PATIENCE: u32 = 4;
 
 pub enum ToAgent {
-    /// The store has answered.
+    /// The store has responded.
     Answer {
         work: u64,
         answered: Answered,
     },
-    /// All state is there: build the tasks.
+    /// All state has been fetched: build the tasks.
     Build,
-    /// The generation that was asked for last may be loaded.
+    /// The most recently requested model generation may have finished loading.
     Loaded(u32),
-    /// A task has something to do.
+    /// A task has work to do.
     Task(usize),
     Frame {
         task: SubtaskId,
@@ -40,13 +40,13 @@ pub enum ToAgent {
     Connect {
         wire: u64,
     },
-    /// The channels with a peer have broken.
+    /// The channels to or from a peer have broken.
     Broken {
         peer: usize,
     },
-    /// A task has left.
+    /// A task has exited.
     Left(usize),
-    /// Nothing was built yet when it was told to leave.
+    /// The agent has exited; it was cancelled before any task was built.
     Gone,
 }
 
@@ -67,7 +67,7 @@ struct Upload {
     subtask: SubtaskId,
     epoch: Epoch,
     sequence: u64,
-    /// Not yet in the store.
+    /// Files that are not uploaded yet.
     files: VecDeque<(String, Object)>,
     state: SubtaskState,
     tries: u32,
@@ -80,7 +80,7 @@ pub struct Agent {
     pub offered: Offered,
     preparing: Option<ef_proto::model::Assignment>,
     stage: Stage,
-    /// By their position; None while one is stepped.
+    /// Tasks by position. An entry is None while its task is being stepped.
     pub tasks: Vec<Option<Task>>,
     pub index: BTreeMap<SubtaskId, usize>,
     left: BTreeSet<usize>,
@@ -94,7 +94,7 @@ impl Agent {
         self.stage == Stage::Leaving
     }
 
-    /// The old states that each new subtask of an operator takes over.
+    /// The restored subtask states whose key groups overlap those of `subtask`.
     pub fn parents(&self, subtask: SubtaskId) -> Vec<SubtaskState> {
         let plan = &self.planned.plan;
         let Some(op) = plan.operator(subtask.operator) else { return Vec::new() };
@@ -276,7 +276,7 @@ impl World {
         let restored = agent.deploy.restore.as_ref().map(|manifest| manifest.epoch);
         let sinks: Vec<SubtaskId> = agent.tasks.iter().flatten().flat_map(|task| task.sinks()).collect();
         self.step_session(worker, Step::Agent { deployment: id.clone(), event: rpc::Event::Running });
-        // What the checkpoint holds they have published when they were opened.
+        // The sinks already published the restored checkpoint's rows when they were opened.
         for (epoch, subtask) in restored.iter().flat_map(|epoch| sinks.iter().map(|subtask| (*epoch, *subtask))) {
             let event = rpc::Event::Committed { epoch, subtask };
             self.step_session(worker, Step::Agent { deployment: id.clone(), event });
@@ -310,13 +310,13 @@ impl World {
         (0..tasks).for_each(|task| self.wake_task(worker, number, task));
     }
 
-    /// Nobody waits for these uploads any more.
+    /// Cancels the uploads of epochs up to `upto`, which are no longer needed.
     fn abandon(&mut self, worker: usize, number: u64, upto: Epoch) {
         let Some(agent) = self.agent(worker, number) else { return };
         agent.works.retain(|_, work| !matches!(work, Work::Upload(upload) if upload.epoch <= upto));
     }
 
-    /// All tasks are told to leave; each does when it notices.
+    /// Cancels all tasks; each exits when it notices.
     pub fn leave(&mut self, worker: usize, number: u64) {
         let Some(agent) = self.agent(worker, number).filter(|agent| agent.stage != Stage::Leaving) else { return };
         let was = std::mem::replace(&mut agent.stage, Stage::Leaving);
@@ -327,7 +327,8 @@ impl World {
             return self.tell_agent(worker, number, after, ToAgent::Gone);
         }
         for task in 0..tasks {
-            // One of them hangs in a call for longer than anybody waits, and may end what it had begun.
+            // Occasionally a task hangs in a call beyond the cancellation timeout, and may still finish the work that
+            // it had started.
             let after = if self.chance(0.05) { self.between(500, 3_000) } else { self.between(1, 80) };
             if self.chance(0.2) {
                 self.tell_agent(worker, number, after, ToAgent::Task(task));
@@ -338,7 +339,7 @@ impl World {
 
     pub fn fail_agent(&mut self, worker: usize, number: u64, why: String) {
         let Some(agent) = self.agent(worker, number).filter(|agent| agent.stage != Stage::Leaving) else { return };
-        // A channel that breaks is no operator's fault.
+        // A broken channel is not attributed to any operator.
         let operator = if why.contains("channel") { OperatorId(0) } else { agent.planned.plan.operators[0].id };
         let id = agent.id.clone();
         note!(self, "w{worker}: {id} fails: {why}");
@@ -347,7 +348,7 @@ impl World {
         self.step_session(worker, Step::Agent { deployment: id, event });
     }
 
-    /// What a task has said.
+    /// Handles an event from a task.
     pub fn task_says(&mut self, worker: usize, number: u64, task: usize, event: TaskEvent) {
         let Some(agent) = self.agent(worker, number) else { return };
         let (id, leaving) = (agent.id.clone(), agent.is_leaving());
@@ -412,7 +413,7 @@ impl World {
         let Some(agent) = self.agent(worker, number) else { return };
         let id = agent.id.clone();
         if let Some(task) = agent.tasks[task].as_mut() {
-            // Before the ack: the store must know the names when the checkpoint completes.
+            // Notify the task before the ack: its keyed store must know the file names when the checkpoint completes.
             task.controls.push_back(Control::Uploaded { subtask, sequence, files: state.keyed.clone() });
         }
         self.wake_task(worker, number, task);

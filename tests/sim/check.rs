@@ -1,4 +1,4 @@
-//! What must hold at every step, and what must hold in the end.
+//! Invariants of the simulation, checked at every step and at the end.
 
 use super::jobs::{PARTS, Row, SPLITS, decode, expected, plan};
 use super::people::{End, lineage_of};
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl World {
-    /// An entry of the log has become durable.
+    /// Checks the invariants after a log entry has become durable.
     pub fn check_applied(&mut self, command: &Command) {
         if self.options.models {
             self.note_models(command);
@@ -38,7 +38,7 @@ impl World {
         }
     }
 
-    /// Everything that the checkpoint needs is there.
+    /// Checks that the checkpoint's manifest and all its files exist.
     fn check_restorable(&mut self, job: &JobId, epoch: Epoch) {
         let Some(manifest) = self.read_manifest(job, epoch) else {
             return self.fail(format!("checkpoint {epoch} of {job} is recorded, and has no manifest"));
@@ -54,7 +54,7 @@ impl World {
         self.store.files.insert((job.clone(), epoch), Arc::new(files));
     }
 
-    /// No worker is given more than it has.
+    /// Checks that no worker is assigned more slots than it has.
     fn check_slots(&mut self) {
         let mut taken: BTreeMap<&WorkerId, u32> = BTreeMap::new();
         let jobs = self.coordinator.truth().jobs.values().filter(|job| !job.state.has_ended());
@@ -67,7 +67,7 @@ impl World {
         }
     }
 
-    /// What goes is named by nothing that is kept.
+    /// Checks that no retained checkpoint references the object that is being deleted.
     pub fn check_delete(&mut self, name: &str) {
         let Some((job, name)) = name.strip_prefix("state/jobs/").and_then(|rest| rest.split_once('/')) else { return };
         let job = JobId(job.to_string());
@@ -79,7 +79,7 @@ impl World {
         }
     }
 
-    /// Whether the log still wants this deployment.
+    /// Whether this deployment is the current one according to the log.
     pub fn is_current(&self, id: &DeploymentId) -> bool {
         let job = self.coordinator.truth().jobs.get(&id.job).filter(|job| !job.state.has_ended());
         let deployed = job.and_then(|job| job.regions.get(&id.region));
@@ -105,7 +105,7 @@ impl World {
         }
     }
 
-    /// The sinks hold what a naive computation gives, each row once.
+    /// Checks that the sinks hold the result of a naive computation, each row once.
     fn check_output(&mut self, number: usize) {
         let Some(end) = self.people.lineages[number].end.clone() else { return };
         let mut jobs = self.coordinator.truth().jobs.values();
@@ -125,14 +125,14 @@ impl World {
             let differs = |upto: &[u32]| difference(&expected(shape, filters, upto), &found, whole);
             let mut differs_from = differs(upto.as_ref().unwrap_or(&all));
             if !whole && upto.is_some() {
-                // Cancelled before the drain was recorded, or after.
+                // The job may have been cancelled before or after the drain was recorded.
                 differs_from = differs_from.and(differs(&all));
             }
             if let Some(difference) = differs_from {
                 self.fail(format!("table `{table}` of job {number} ({end:?}): {difference}"));
             }
         }
-        // What a later text has left out ended somewhere.
+        // Tables that a later revision removed stopped at an arbitrary row, so their output may be partial.
         let left = self.outside.tables.extract_if(.., |(lineage, _), _| *lineage == number);
         for ((_, table), mut found) in left.collect::<Vec<_>>() {
             let part =
@@ -146,7 +146,7 @@ impl World {
         }
     }
 
-    /// After a last sweep, what is there is what the retained checkpoints name.
+    /// Checks that, after a final sweep, the store holds exactly the files that the retained checkpoints reference.
     fn check_store(&mut self, job: &JobId) {
         let kept: Vec<Epoch> = self.coordinator.truth().kept(job).into_iter().collect();
         let retained: Vec<Manifest> = kept.iter().filter_map(|epoch| self.read_manifest(job, *epoch)).collect();
@@ -172,7 +172,7 @@ impl World {
     }
 }
 
-/// Both sorted. `whole`: all that is expected must be there.
+/// Describes the difference between two sorted lists of rows. `whole`: missing rows also count as a difference.
 fn difference(expected: &[Row], found: &[Row], whole: bool) -> Option<String> {
     let (mut missing, mut extra): (Vec<&Row>, Vec<&Row>) = Default::default();
     let (mut e, mut f) = (expected.iter().peekable(), found.iter().peekable());

@@ -1,5 +1,6 @@
-//! The coordinator's process: the real rules over a log whose entries become durable late and in order. A crash loses what
-//! was not durable, or was durable and not yet known to be.
+//! Simulates the coordinator's process: the real state machine over a log whose entries become durable in order, with a
+//! delay. A crash loses the entries that were not durable, and the acknowledgements of durable ones that were still
+//! pending.
 
 use super::net::worker_number;
 use super::store::Answered;
@@ -16,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub enum ToCoordinator {
     Tick,
-    /// The disk has written some entries.
+    /// The disk has written some log entries.
     Written,
     Applied {
         id: ProposalId,
@@ -34,7 +35,7 @@ pub enum ToCoordinator {
         work: u64,
         answered: Answered,
     },
-    /// What ran beside the loop has come to its end.
+    /// Background work has finished.
     Done(Box<rules::Event>),
     Ask {
         id: RequestId,
@@ -50,18 +51,18 @@ pub struct Coordinator {
     pub stash: VecDeque<Event>,
     core: Option<Core>,
     term: u64,
-    /// Durable, whoever knows it.
+    /// The durable log entries, including those not yet acknowledged to the state machine.
     log: Vec<Command>,
-    /// What the log says.
+    /// The metadata that results from applying the durable log.
     truth: Meta,
-    /// Up to an entry.
+    /// A metadata snapshot, with the number of log entries that it covers.
     snapshot: Option<(usize, Vec<u8>)>,
     proposed: VecDeque<(ProposalId, Command)>,
     writing: bool,
     applied_ms: u64,
     pub works: BTreeMap<u64, super::work::Work>,
     pub sweeping: BTreeSet<JobId>,
-    /// The highest epoch triggered of each job, and by which life.
+    /// For each job: the highest triggered epoch, and the coordinator incarnation (`life`) that triggered it.
     triggered: BTreeMap<JobId, (Epoch, u64)>,
 }
 
@@ -70,7 +71,7 @@ impl Coordinator {
         &self.truth
     }
 
-    /// What it knows itself, if it has applied all that is durable.
+    /// The running coordinator's own metadata; equal to `truth` once it has applied all durable entries.
     pub fn knows(&self) -> Option<&Meta> {
         self.core.as_ref().map(Core::meta)
     }
@@ -116,7 +117,7 @@ impl World {
 
     pub fn kill_coordinator(&mut self) {
         note!(self, "the coordinator is killed");
-        // Some entries had reached the disk, and nobody was told.
+        // Some entries reached the disk before the crash, but were not acknowledged.
         let written = self.coordinator.proposed.len() as u64;
         let written = self.between(0, written);
         for _ in 0..written {
@@ -227,7 +228,7 @@ impl World {
         self.tell_coordinator(after, ToCoordinator::Written);
     }
 
-    /// The next entry is durable.
+    /// Makes the next proposed entry durable.
     fn write_one(&mut self) -> Option<(ProposalId, Command)> {
         let (id, command) = self.coordinator.proposed.pop_front()?;
         let command = if self.chance(0.1) {
@@ -276,19 +277,19 @@ impl World {
             | Effect::Plan { .. }
             | Effect::Replan { .. }
             | Effect::Replace { .. } => self.begin_work(effect),
-            // People of the simulator do not ask for these.
+            // The simulated users never request these effects.
             Effect::Dispose { .. } | Effect::Explain { .. } | Effect::Describe { .. } | Effect::Tell { .. } => {}
         }
     }
 
-    /// For a deployment of a text on trial: what retires the checkpoint that it starts from.
+    /// If `command` deploys a revision on trial, returns the command that retires the checkpoint that it starts from.
     fn way_back(&self, command: &Command) -> Option<Command> {
         let Command::Deploy { job, restore: Some(epoch), .. } = command else { return None };
         let on_trial = self.coordinator.truth.jobs.get(job)?.before.is_some();
         on_trial.then(|| Command::Retire { job: job.clone(), epochs: vec![*epoch] })
     }
 
-    /// Epochs are given out once, by one leader, in ascending order.
+    /// Checks that each epoch is assigned once, by one leader, in ascending order.
     fn check_order(&mut self, order: &Order) {
         let OrderBody::Command { deployment, command: rpc::Command::Trigger { epoch, .. } } = &order.body else {
             return;
@@ -310,7 +311,7 @@ impl World {
         }
     }
 
-    /// Whether the order to this worker could be carried out at all; for messages.
+    /// Describes the state and placement of all unfinished jobs, for failure messages.
     pub fn describe_jobs(&self) -> String {
         let shown = self.coordinator.truth.jobs.values().filter(|job| !job.state.has_ended()).map(|job| {
             let regions: Vec<String> = job

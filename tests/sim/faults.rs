@@ -1,4 +1,5 @@
-//! Faults and bad weather: drawn anew for each seed, some kinds of them left out, so that every mixture comes up.
+//! Faults and latencies of the simulation. They are drawn for each seed, with some fault kinds omitted, so that every
+//! combination occurs.
 
 use super::net::COORDINATOR;
 use super::world::{Event, TIMEOUT_MS, World};
@@ -6,7 +7,7 @@ use crate::note;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-/// How slow and how troubled everything is.
+/// The latencies and error rates of one simulation run.
 #[derive(Clone, Copy, Debug)]
 pub struct Weather {
     pub message_ms: u64,
@@ -15,16 +16,16 @@ pub struct Weather {
     pub store_errors: f64,
     pub log_ms: u64,
     pub log_stalls: f64,
-    /// Of streams that take nothing for a while.
+    /// Probability that a control stream accepts nothing for a while.
     pub stuck: f64,
     pub tick_ms: u64,
-    /// Between two batches of a source.
+    /// Average time between two batches of a source.
     pub pace_ms: u64,
-    /// Until there are no more faults.
+    /// Duration of the phase in which faults are injected.
     pub lasts_ms: u64,
-    /// Between two faults.
+    /// Typical time between two faults.
     every_ms: u64,
-    /// Which kinds of faults come, by their bits.
+    /// Bit mask of the enabled fault kinds.
     kinds: u32,
 }
 
@@ -62,7 +63,7 @@ impl Weather {
 }
 
 impl World {
-    /// Something goes wrong, and something else will.
+    /// Injects a random fault and schedules the next one.
     pub fn fault(&mut self) {
         if self.calm_at_ms.is_some() {
             return;
@@ -167,7 +168,7 @@ impl World {
         }
     }
 
-    /// From here on all is well: whatever is to happen must happen now.
+    /// Heals all faults and injects no more, so that the jobs must now finish.
     pub fn calm(&mut self) {
         note!(self, "all is well from here on");
         self.calm_at_ms = Some(self.now);

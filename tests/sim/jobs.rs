@@ -1,7 +1,7 @@
-//! The jobs that are run: SQL through the real planner, and what their sinks must hold in the end, recomputed naively.
+//! The simulated jobs: SQL planned by the real planner, and the expected final contents of their sinks, recomputed naively.
 //!
-//! Rows are numbers made from (split, sequence). Operators are simulated by their kind; what an expression would say is
-//! of no interest here: a filter keeps two rows of three.
+//! Rows are numbers derived from (split, sequence). Operators are simulated by their kind, and expressions are not
+//! evaluated: a filter keeps two of three rows.
 
 use ef_coordinator::planner::{self, ModelInspector, PlanOptions};
 use ef_proto::ids::OperatorId;
@@ -11,10 +11,10 @@ use ef_proto::schema::Schema;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Each source has so many splits, whatever its parallelism.
+/// Number of splits of each source, whatever its parallelism.
 pub const SPLITS: u32 = 6;
 const KEYS: u64 = 11;
-/// Between two rows of a split.
+/// Event time between two rows of a split.
 const ROW_MS: i64 = 100;
 pub const WINDOW_MS: i64 = 1_000;
 pub const END_OF_TIME: i64 = i64::MAX;
@@ -25,7 +25,7 @@ pub struct Row {
     pub split: u32,
     pub seq: u32,
     pub count: u32,
-    /// Event time, and behind a window its number.
+    /// Event time; downstream of a window operator, the window's index.
     pub time: i64,
     pub sum: u64,
     /// The model version that scored the row. The sink clears it when it publishes.
@@ -46,18 +46,18 @@ pub fn group_of(key: u32, max_parallelism: u16) -> u16 {
     key_group(hash_u64(u64::from(key)), max_parallelism)
 }
 
-/// What a region does with its rows.
+/// The kind of computation that a region performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
-    /// Passes them on.
+    /// Forwards rows unchanged.
     Copies,
-    /// Counts them by key: each row is answered by its key's new count, and in the end each key by its sum.
+    /// Counts by key: emits the key's new count for each row, and each key's sum at the end.
     Counts,
-    /// Counts them by key and window.
+    /// Counts by key and window.
     Windows,
 }
 
-/// A plan with what is derived from it.
+/// A plan with its tasks and its encoded form.
 #[derive(Debug)]
 pub struct Planned {
     pub plan: Plan,
@@ -78,7 +78,7 @@ impl Planned {
         self.plan.operators.iter().filter(move |op| self.region_of(op.id) == region).map(|op| &op.kind)
     }
 
-    /// A region's table, its shape, and whether it filters.
+    /// A region's sink table, its shape, and whether it has a filter.
     pub fn pipeline(&self, region: u32) -> (&str, Shape, bool) {
         let (mut table, mut shape, mut filters) = ("", Shape::Copies, false);
         for kind in self.kinds(region) {
@@ -104,7 +104,7 @@ impl Planned {
     }
 }
 
-/// What a region's sink holds once its source has ended behind `upto` rows of each split.
+/// The expected contents of a region's sink once its source has ended after `upto` rows of each split.
 pub fn expected(shape: Shape, filters: bool, upto: &[u32]) -> Vec<Row> {
     let rows = (0..).zip(upto).flat_map(|(split, upto)| (0..*upto).map(move |seq| row(split, seq)));
     let rows = rows.filter(|row| !filters || keeps(row));
@@ -148,7 +148,7 @@ CREATE MODEL m INPUT (v BIGINT) OUTPUT (y BIGINT) WITH ('provider' = 'registry')
 INSERT INTO copies SELECT k, y FROM ML_PREDICT(TABLE a, MODEL m, DESCRIPTOR(v));
 ";
 
-/// The text with or without the model on the way of the rows that are copied.
+/// Adds the model to the SQL's copy pipeline, or removes it.
 pub fn scored(sql: &str, has_model: bool) -> String {
     if has_model { sql.replace(COPIES, SCORES) } else { sql.replace(SCORES, COPIES) }
 }
@@ -166,17 +166,17 @@ INSERT INTO windows SELECT k, window_start, COUNT(*) FROM TABLE(TUMBLE(TABLE c, 
 GROUP BY k, window_start, window_end;
 ";
 
-/// All that a job may consist of.
+/// All pipelines that a job may consist of.
 pub const PARTS: [&str; 3] = [COUNTS, COPIES, WINDOWS];
 
-/// In a text whose tasks never start.
+/// A setting that marks a revision whose tasks fail to start.
 pub const BAD: &str = "SET 'exchange.compression' = 'none';";
 
-/// Which statements a job consists of.
+/// The combinations of pipelines that a job can start with.
 pub const PIPELINES: [&[&str]; 5] =
     [&[COUNTS, COPIES], &[COUNTS, WINDOWS], &[WINDOWS, COPIES], &[COUNTS, COPIES, WINDOWS], &[WINDOWS]];
 
-/// How often checkpoints are taken, and how many of them may fail or stay.
+/// Variants of the checkpoint settings: interval, tolerated failures and retained checkpoints.
 pub const SETTINGS: [&str; 3] = [
     "SET 'execution.checkpointing.interval' = '300 ms';
      SET 'execution.checkpointing.timeout' = '3 s';
@@ -211,8 +211,8 @@ impl ModelInspector for NoModels {
 
 type Known = BTreeMap<(String, u32, BTreeMap<OperatorId, u32>), Arc<Planned>>;
 
-/// Planning takes longer than a whole simulated minute: each plan is made once in a process. A cache of a pure function,
-/// so that no seed notices another.
+/// Caches plans per process, because planning takes longer than a whole simulated minute. Planning is a pure function,
+/// so seeds cannot affect each other.
 static PLANS: Mutex<Known> = Mutex::new(BTreeMap::new());
 static DECODED: Mutex<BTreeMap<Vec<u8>, Arc<Planned>>> = Mutex::new(BTreeMap::new());
 
@@ -234,7 +234,7 @@ pub fn plan(sql: &str, parallelism: u32, overrides: &BTreeMap<OperatorId, u32>) 
     Ok(planned)
 }
 
-/// A plan as a worker is sent it.
+/// Decodes a plan in the form in which it is sent to a worker.
 pub fn decode(bytes: &[u8]) -> Arc<Planned> {
     let mut decoded = DECODED.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(planned) = decoded.get(bytes) {

@@ -1,8 +1,9 @@
-//! The cluster in one thread: the real rules of coordinator and workers over a simulated network, disk, store and clock,
-//! with faults drawn from one seed. What sinks publish must be what a naive computation gives, each row once.
+//! Deterministic simulation of a cluster in one thread: the real state machines of coordinator and workers over a
+//! simulated network, disk, store and clock, with faults drawn from one seed. Sinks must publish the result of a naive
+//! computation, each row once.
 //!
-//! `EDGEFLOW_SIM_SEEDS` seeds are run (and `EDGEFLOW_SIM_FROM` is the first); `EDGEFLOW_SEED` runs one of them and prints
-//! what happens. Each bug that is switched on on purpose must be found, or the simulator itself is worth nothing.
+//! `EDGEFLOW_SIM_SEEDS` seeds are run, starting at `EDGEFLOW_SIM_FROM`; `EDGEFLOW_SEED` runs one seed and prints its
+//! trace. The simulator must find each deliberately enabled bug, which proves that its checks work.
 
 mod agent;
 mod check;
@@ -25,11 +26,10 @@ mod year;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use world::{Bugs, Options, Stats, World, trace};
 
-/// About half a minute on one core.
+/// Default number of seeds: about half a minute on one core.
 const SEEDS: u64 = 1_500;
 
-/// A bug that is not found within so many seeds is not going to be found. Each shows itself in one of two hundred, or more
-/// often.
+/// Maximum number of seeds to try for a deliberate bug. Each bug shows in at least one of two hundred seeds.
 const SEEDS_TO_FIND: u64 = 3_000;
 
 fn number(name: &str) -> Option<u64> {
@@ -45,7 +45,7 @@ fn run(options: Options) -> Result<Stats, String> {
     })
 }
 
-/// Once more, with its last events in words.
+/// Repeats a failed run with tracing, and returns its last events and the failure.
 fn explained(options: Options) -> String {
     match run(Options { trace: true, ..options }) {
         Ok(_) => "when it was repeated, nothing was wrong: the simulator is not deterministic".into(),
@@ -78,13 +78,13 @@ fn every_seed_keeps_all_promises() {
     }
     let minutes = began.elapsed().as_secs_f64() / 60.0;
     println!("{seeds} seeds from {from}, {:.0} a minute: {total:?}", seeds as f64 / minutes);
-    // A world in which nothing happens keeps all promises.
+    // Check that each kind of event happened: an idle simulation would trivially pass.
     let often = [total.faults, total.checkpoints, total.rescales, total.moves, total.savepoints, total.resumed];
     let often = often.into_iter().chain([total.replaced, total.backs]).collect::<Vec<_>>();
     assert!(seeds < 100 || often.iter().all(|count| count * 20 > seeds), "too little happens: {total:?}");
 }
 
-/// The jobs score with a model whose versions change all the time.
+/// The jobs score rows with a model whose version keeps changing.
 #[test]
 fn versions_of_models_change_at_checkpoints_only() {
     let mut total = Stats::default();
@@ -99,7 +99,7 @@ fn versions_of_models_change_at_checkpoints_only() {
 }
 
 #[test]
-fn one_seed_is_one_history() {
+fn same_seed_gives_the_same_history() {
     for seed in [3, 17] {
         let options = Options { seed, trace: true, ..Options::default() };
         let histories = [(run(options), trace()), (run(options), trace())];
@@ -107,7 +107,7 @@ fn one_seed_is_one_history() {
     }
 }
 
-/// The first seed that shows the bug, and how.
+/// The first seed that exposes the bug, and its failure message.
 fn found(bugs: Bugs, outside_only: bool) -> Option<(u64, String)> {
     (1..=SEEDS_TO_FIND).find_map(|seed| {
         let options = Options { seed, bugs, outside_only, models: bugs.switch_at_once, ..Options::default() };
@@ -115,7 +115,7 @@ fn found(bugs: Bugs, outside_only: bool) -> Option<(u64, String)> {
     })
 }
 
-/// `symptoms`: words of which one must be in what is found, so that it is this bug and not another.
+/// Asserts that the bug is found. The failure must contain one of `symptoms`, to show that this bug caused it.
 fn is_found(what: &str, bugs: Bugs, outside_only: bool, symptoms: &[&str]) {
     let (seed, message) = found(bugs, outside_only).unwrap_or_else(|| panic!("{what}: not in {SEEDS_TO_FIND} seeds"));
     println!("{what}: seed {seed}: {message}");
@@ -146,7 +146,7 @@ fn sweeps_that_forget_the_checkpoint_in_flight_are_found() {
 }
 
 #[test]
-fn text_on_trial_without_a_checkpoint_to_go_back_to_is_found() {
+fn trial_revision_without_rollback_checkpoint_is_found() {
     is_found("no way back", Bugs { retire_the_way_back: true, ..Bugs::default() }, true, WRONG_ROWS);
 }
 
@@ -165,8 +165,8 @@ fn event_time_that_passes_a_stopped_source_is_found() {
     is_found("stopped channels", Bugs { stopped_channels_close: true, ..Bugs::default() }, true, WRONG_ROWS);
 }
 
-/// Workers end an older deployment of a region by themselves when they are given a newer one, so that only a task whose
-/// place has changed lives on: it publishes beside the new one, or its end ends the new one's job before its time.
+/// A worker cancels an older deployment of a region by itself when it receives a newer one, so only a task whose
+/// placement has changed survives: it publishes alongside the new task, or its end finishes the job prematurely.
 #[test]
 fn missing_fence_is_found() {
     let bugs = Bugs { skip_fence: true, ..Bugs::default() };
@@ -174,8 +174,8 @@ fn missing_fence_is_found() {
     is_found("no fence, from outside", bugs, true, WRONG_ROWS);
 }
 
-/// Seen from outside it does no harm until a manifest of the earlier leader is already there: the job then fails, which is
-/// the second line of defence.
+/// The bug has no visible effect until the earlier leader's manifest for the epoch already exists. The job then fails,
+/// which is the second line of defence.
 #[test]
 fn epochs_that_are_given_out_twice_are_found() {
     let bugs = Bugs { reuse_epoch: true, ..Bugs::default() };

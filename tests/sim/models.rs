@@ -1,5 +1,5 @@
-//! Models whose versions change while everything else goes on. The service of models is simulated by what it desires; a row has
-//! the version that scored it, which must be the one that the checkpoint before the row gives its key.
+//! Model versions that change during the simulation. The model reconciler is simulated by its desired state. Each row
+//! carries the version that scored it, which must be the one that the preceding checkpoint assigns to its key.
 
 use super::coordinator::ToCoordinator;
 use super::jobs::Row;
@@ -20,11 +20,11 @@ const REFERENCE: &str = "m@champion";
 pub struct Models {
     desired: Option<Served>,
     versions: u32,
-    /// By the job's number: the assignments, each with the checkpoint after which it holds.
+    /// For each job number: its assignments, each with the checkpoint after which it applies.
     history: BTreeMap<u64, Vec<(Epoch, Assignment)>>,
 }
 
-/// The generation that an agent has loaded last.
+/// The model assignment that an agent has loaded most recently.
 pub type Offered = Rc<RefCell<Assignment>>;
 
 pub struct Score {
@@ -32,7 +32,7 @@ pub struct Score {
     own: Assignment,
 }
 
-/// No worker can load every seventh version.
+/// Returns a load error if the assignment contains a damaged version, which is every seventh.
 pub fn refusal(assignment: &Assignment) -> Option<String> {
     let mut all = assignment.models.iter().flat_map(|served| served.champion.iter().chain(&served.candidate));
     all.find(|pinned| pinned.number % 7 == 0).map(|pinned| format!("version {} of `m` is damaged", pinned.number))
@@ -67,7 +67,7 @@ impl Score {
 }
 
 impl World {
-    /// Now and then a version is promoted, rolled out further or taken back; the leader hears what is desired.
+    /// Randomly promotes a version, advances a rollout or rolls it back, and sends the desired state to the leader.
     pub fn desire_models(&mut self) {
         let next = |models: &mut Models| {
             models.versions += 1;
@@ -95,7 +95,7 @@ impl World {
         self.models.desired = Some(served);
     }
 
-    /// Notes the assignment that an entry of the log makes the job's own.
+    /// Records the assignment that a log entry makes current for its job.
     pub fn note_models(&mut self, command: &Command) {
         let (Command::Complete { job, .. } | Command::Assign { job, assigned: Assigned::Start(_), .. }) = command
         else {
@@ -113,7 +113,7 @@ impl World {
         history.push((epoch, current));
     }
 
-    /// Checks the rows of a job that a sink has got before the barrier of `epoch`, and takes their versions away.
+    /// Checks the model versions of the rows that a sink received before the barrier of `epoch`, and clears them.
     pub fn check_versions(&mut self, job: u64, epoch: Epoch, rows: &mut [Row]) {
         let history = self.models.history.get(&job).into_iter().flatten();
         let assignment = history.rev().find(|(after, _)| *after < epoch).map(|(_, it)| it.clone()).unwrap_or_default();

@@ -1,5 +1,6 @@
-//! The network: control streams between workers and the coordinator, channels between workers. In order, late, and broken
-//! at any moment, which the two ends notice at different times; some only by hearing nothing.
+//! The simulated network: control streams between workers and the coordinator, and data channels between workers.
+//! Messages arrive in order, with delays. A connection may break at any moment; its two ends notice at different times,
+//! some only by a timeout.
 
 use super::agent::ToAgent;
 use super::coordinator::ToCoordinator;
@@ -12,21 +13,21 @@ use ef_proto::ids::{DeploymentId, SubtaskId, WorkerId};
 use ef_proto::rpc::{Order, Report};
 use std::collections::VecDeque;
 
-/// The coordinator's number among the places that the network connects.
+/// The coordinator's node number in the network.
 pub const COORDINATOR: usize = usize::MAX;
 
-/// A sender waits so long for the other worker's tasks.
+/// How long a sender waits for the receiving worker's tasks to start.
 const CONNECT_MS: u64 = 6_000;
 
-/// One control stream, from a worker's dial to its end.
+/// One control stream, from the worker's connect until it is closed.
 pub struct Link {
     pub worker: usize,
-    /// The coordinator has heard its Hello, and not yet of its end.
+    /// The coordinator has received the stream's Hello, and has not yet noticed its end.
     pub open: bool,
     pub greeted: bool,
-    /// The coordinator has heard of its end.
+    /// The coordinator has noticed that the stream has ended.
     pub ended: bool,
-    /// Nothing passes any more, whatever its ends know.
+    /// The stream no longer delivers anything, whether or not its ends have noticed.
     pub cut: bool,
     to_coordinator_ms: u64,
     to_worker_ms: u64,
@@ -36,7 +37,7 @@ pub struct Link {
 pub struct Wire {
     pub from: (usize, u64, u64),
     pub to: usize,
-    /// The process that the sender was told of.
+    /// The boot number of the worker process whose address the sender was given.
     to_boot: u64,
     pub deployment: DeploymentId,
     pub task: SubtaskId,
@@ -53,7 +54,7 @@ impl World {
         !self.partitions.contains(&(a.min(b), a.max(b)))
     }
 
-    /// A worker opens a stream; None: nobody answers.
+    /// Opens a control stream from a worker; None if the coordinator is unreachable.
     pub fn open_link(&mut self, worker: usize) -> Option<u64> {
         if !self.coordinator.up || !self.reaches(worker, COORDINATOR) {
             return None;
@@ -90,7 +91,7 @@ impl World {
         self.tell_worker(worker, after, ToWorker::Order { link: session.0, order: Box::new(order) });
     }
 
-    /// The coordinator wants no more of it: what was sent before still arrives.
+    /// The coordinator closes the stream; messages that were already sent still arrive.
     pub fn close_link(&mut self, session: SessionId) {
         let Some(link) = self.links.get_mut(&session.0) else { return };
         link.open = false;
@@ -101,7 +102,7 @@ impl World {
         }
     }
 
-    /// It breaks. `quick`: both processes' kernels say so.
+    /// Breaks a control stream. `quick`: both ends notice promptly, as when the kernel resets the connection.
     pub fn cut_link(&mut self, id: u64, quick: bool) {
         let Some(link) = self.links.get_mut(&id).filter(|link| !link.cut) else { return };
         link.cut = true;
@@ -117,7 +118,7 @@ impl World {
         }
     }
 
-    /// The worker ends it.
+    /// The worker closes the stream.
     pub fn hang_up(&mut self, id: u64) {
         if let Some(link) = self.links.get_mut(&id).filter(|link| !link.cut) {
             link.cut = true;
@@ -129,7 +130,7 @@ impl World {
         self.links.iter().filter(|(_, link)| link.worker == worker && !link.cut).map(|(id, _)| *id).collect()
     }
 
-    /// From a task to one on another worker, which may not be there yet. `address` is the other worker's.
+    /// Opens a channel to a task on the worker at `address`. That task may not exist yet.
     pub fn open_wire(
         &mut self,
         (worker, agent): (usize, u64),
@@ -159,7 +160,7 @@ impl World {
         id
     }
 
-    /// The sender tries to find the receiving task.
+    /// The sender tries to connect the channel to the receiving task.
     pub fn connect(&mut self, id: u64) {
         let Some(wire) = self.wires.get(&id).filter(|wire| !wire.cut) else { return };
         let (worker, _, agent) = wire.from;
@@ -191,12 +192,12 @@ impl World {
         }
         wire.arrives_ms = wire.arrives_ms.max(at);
         let (worker, boot, after) = (wire.to, wire.to_boot, wire.arrives_ms - self.now);
-        // To the process; which agent it is for is found when it arrives.
+        // Address the frame to the process; the receiving agent is looked up on arrival.
         let event = super::world::Event::Worker { worker, boot, what: ToWorker::Frame { wire: id, frame } };
         self.later(after, event);
     }
 
-    /// A channel breaks: both tasks fail, each in its own time, if they are still there.
+    /// Breaks a channel. The tasks at both ends fail, each after its own delay, if they still exist.
     pub fn cut_wire(&mut self, id: u64, within_ms: u64) {
         let Some(wire) = self.wires.get_mut(&id).filter(|wire| !wire.cut) else { return };
         wire.cut = true;
@@ -209,7 +210,7 @@ impl World {
         self.later(second, super::world::Event::Worker { worker: to, boot: to_boot, what });
     }
 
-    /// The channels of an agent that has left in order: nobody fails for that.
+    /// Removes the channels of an agent that has exited cleanly, without failing any task.
     pub fn drop_wires(&mut self, worker: usize, agent: u64, deployment: &DeploymentId) {
         for wire in self.wires.values_mut() {
             let from_it = (wire.from.0, wire.from.2) == (worker, agent);

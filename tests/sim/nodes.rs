@@ -22,7 +22,7 @@ pub struct Node {
     pub outs: Vec<Out>,
     max_parallelism: u16,
     watermark: i64,
-    /// The end of time has passed, and all inputs have ended: nothing needs the state any more.
+    /// The final watermark has passed and all inputs have ended, so the state is no longer needed.
     over: bool,
 }
 
@@ -32,7 +32,7 @@ pub enum Body {
     Score(super::models::Score),
     Count(Keyed),
     Window(Phase, Keyed),
-    /// By (key, window), until the next watermark or barrier.
+    /// Partial aggregates by (key, window), buffered until the next watermark or barrier.
     Local(BTreeMap<(u32, i64), (u32, u64)>),
     Sink(Sink),
 }
@@ -65,12 +65,12 @@ pub struct Source {
 struct Split {
     number: u32,
     next: u32,
-    /// Of its last row since the start.
+    /// Event time of the last row read from this split since the task started.
     at: Option<i64>,
 }
 
 impl Route {
-    /// What goes where. Control frames go everywhere.
+    /// Routes a frame to its targets. Control frames are broadcast.
     pub fn route(&mut self, frame: &Frame) -> Vec<(Target, Frame)> {
         let Frame::Rows(rows) = frame else {
             return self.targets.iter().map(|target| (*target, frame.clone())).collect();
@@ -94,12 +94,12 @@ impl Route {
 }
 
 impl Source {
-    /// Some rows, then the watermark if it has moved. The end of time: all have been read.
+    /// Returns some rows, and the watermark if it has advanced. `END_OF_TIME` means that all rows have been read.
     pub fn poll(&mut self, world: &mut World) -> (Vec<Row>, Option<i64>) {
         let upto = world.people.rows;
         let count = world.between(1, 4) as u32;
         let mut rows = Vec::new();
-        // The one that is furthest behind, so that none makes another late.
+        // Read the split that is furthest behind, so that no split makes another's rows late.
         let behind = self.splits.iter_mut().filter(|split| split.next < upto).min_by_key(|split| split.next);
         if let Some(split) = behind {
             let end = (split.next + count).min(upto);
@@ -109,7 +109,7 @@ impl Source {
             let furthest = world.outside.furthest.entry((self.lineage, self.operator, split.number)).or_default();
             *furthest = end.max(*furthest);
         }
-        // Of the splits that are still read; one that has not begun holds it back.
+        // The watermark is the minimum over the unfinished splits; a split that has not started holds it back.
         let least = self.splits.iter().filter(|split| split.next < upto).map(|split| split.at).min();
         let mark = least.unwrap_or(Some(END_OF_TIME));
         let moved = mark.filter(|mark| self.marked.is_none_or(|marked| marked < *mark));
@@ -122,7 +122,7 @@ impl Source {
     }
 }
 
-/// (split, rows read of it), from a source's blob.
+/// Decodes a source's state blob into (split, number of rows read) pairs.
 pub fn positions(blob: &[u8]) -> Vec<(u32, u32)> {
     let numbers: Vec<u32> =
         blob.chunks_exact(4).map(|bytes| u32::from_le_bytes(bytes.try_into().expect("4 bytes"))).collect();
@@ -130,7 +130,7 @@ pub fn positions(blob: &[u8]) -> Vec<(u32, u32)> {
 }
 
 impl Node {
-    /// What comes out of the node for a frame that goes in; for a barrier, its snapshot as well.
+    /// Processes one frame and returns the output frames; for a barrier, also the node's snapshot.
     pub fn process(&mut self, frame: Frame, world: &mut World) -> Result<(Vec<Frame>, Option<NodeSnapshot>), String> {
         let mut out = Vec::new();
         match &frame {
@@ -200,7 +200,7 @@ impl Node {
         if out.is_empty() { Vec::new() } else { vec![Frame::Rows(out)] }
     }
 
-    /// What a local phase has gathered leaves before anything that others wait for.
+    /// Emits a local phase's partial aggregates, which must precede any watermark, barrier or end of input.
     fn flush(&mut self, out: &mut Vec<Frame>) {
         let Body::Local(partial) = &mut self.body else { return };
         let partial = std::mem::take(partial).into_iter();
@@ -251,7 +251,7 @@ impl Node {
         Ok(NodeSnapshot { subtask: self.subtask, blob, staged })
     }
 
-    /// True of a sink, which has published up to the epoch.
+    /// Notifies the node's keyed state, if any, that the checkpoint `epoch` has completed.
     fn confirm(&mut self, epoch: Epoch) {
         if let Body::Count(keyed) | Body::Window(_, keyed) = &mut self.body {
             keyed.complete(epoch);
@@ -285,7 +285,7 @@ impl Node {
 }
 
 impl World {
-    /// The operators of a task in their tree, and the ways out of it.
+    /// Builds a task's tree of operators and its outgoing routes.
     pub fn build_nodes(
         &mut self,
         worker: usize,
@@ -296,7 +296,7 @@ impl World {
         let agent = self.workers[worker].agents.get(&number).ok_or("the agent has gone")?;
         let planned = agent.planned.clone();
         let plan = &planned.plan;
-        // The job has been stopped: nothing more is read.
+        // If the job has already been stopped, its sources must read nothing more.
         task.controls.extend(agent.deploy.stop.map(|drain| Control::Stop { drain }));
         let operators = planned.tasks.of(task.root.operator).ok_or("not of this plan")?.operators.clone();
         let placed: BTreeMap<OperatorId, usize> = operators.iter().copied().zip(0..).collect();

@@ -1,6 +1,6 @@
-//! The people of the cluster: they submit jobs, rescale them, give them other texts, take savepoints, stop jobs and go on
-//! from there, drain workers, change their minds. They know what the log says, as if they had asked; answers they get may be
-//! lost.
+//! The simulated users of the cluster: they submit, rescale and replace jobs, take savepoints, stop jobs and resume
+//! them, drain workers, and change their minds. They read the log's state directly, as if they had queried it;
+//! responses to their requests may be lost.
 
 use super::coordinator::ToCoordinator;
 use super::jobs::{BAD, PARTS, PIPELINES, SETTINGS, scored, sql};
@@ -18,29 +18,29 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use std::collections::BTreeMap;
 
-/// After the last job has ended, the cluster has so long to become quiet.
+/// Time that the cluster gets to settle after the last job has ended.
 const SETTLE_MS: u64 = 12_000;
 
 pub struct People {
     pub lineages: Vec<Lineage>,
-    /// Of each split.
+    /// Number of rows in each split.
     pub rows: u32,
-    /// When all has been quiet for long enough.
+    /// The time at which the cluster has settled and the run ends.
     pub done_at_ms: Option<u64>,
-    /// How often they do something, as a share of the times that they look.
+    /// Probability that the users act each time they check the cluster.
     busy: f64,
     requests: u64,
 }
 
-/// A job, and those that go on from its savepoints.
+/// A job and the jobs that resume from its savepoints.
 pub struct Lineage {
     sql: String,
-    /// What other texts have left out: brought back, it would begin anew.
+    /// Pipelines that earlier revisions removed. They are not added again, because they would start from scratch.
     gone: Vec<&'static str>,
     pub parallelism_max: u32,
     generation: u32,
     from: String,
-    /// The submission under way: by which life of the coordinator, and its number.
+    /// The submission in flight: the coordinator incarnation that it was sent to, and its request id.
     asked: Option<(u64, RequestId)>,
     to_cancel: bool,
     pub end: Option<End>,
@@ -50,13 +50,13 @@ pub struct Lineage {
 pub enum End {
     /// All rows have been read.
     Natural,
-    /// Stopped where it was, and all windows fired.
+    /// The job was stopped with a drain, which fired all windows.
     Drained(JobId),
-    /// With the job whose drain was under way: it may have published its last rows.
+    /// Cancelled. Holds the job if its drain was in progress: it may have published its last rows.
     Cancelled(Option<JobId>),
 }
 
-/// The lineage that a job's name begins with.
+/// Parses the lineage number at the start of a job's name.
 pub fn lineage_of(job: &str) -> usize {
     job.split('-').next().and_then(|number| number.parse().ok()).expect("a job of ours")
 }
@@ -82,7 +82,7 @@ impl People {
         People { lineages, rows, done_at_ms: None, busy, requests: 0 }
     }
 
-    /// So that every job fits at its greatest width.
+    /// Number of slots needed to run all jobs at their maximum parallelism.
     pub fn slots_needed(&self) -> u32 {
         self.lineages.iter().map(|lineage| PARTS.len() as u32 * lineage.parallelism_max).sum()
     }
@@ -97,7 +97,7 @@ impl World {
         id
     }
 
-    /// They look at what there is, and do something now and then.
+    /// The users check the state of their jobs, and occasionally act.
     pub fn look(&mut self) {
         for lineage in 0..self.people.lineages.len() {
             self.attend(lineage);
@@ -125,7 +125,7 @@ impl World {
         format!("{lineage}-{}", self.people.lineages[lineage].generation)
     }
 
-    /// The present job of a lineage.
+    /// The current job of a lineage.
     fn job_of(&self, lineage: usize) -> Option<&Job> {
         let name = self.name(lineage);
         self.coordinator.truth().jobs.values().find(|job| job.name == name)
@@ -175,7 +175,7 @@ impl World {
     fn submit(&mut self, number: usize) {
         let life = self.coordinator.life;
         let lineage = &self.people.lineages[number];
-        // Once only, unless whoever was asked has gone, and what it decided is not in the log.
+        // Submit only once, unless the coordinator has restarted and the submission is not in the log.
         if !self.coordinator.up || lineage.asked.is_some_and(|(by, _)| by == life) {
             return;
         }
@@ -234,7 +234,7 @@ impl World {
                 Request::Submit(SubmitRequest { sql, replace: id, parallelism, allow_non_restored_state, ..others })
             }
             _ => {
-                // They look at everything; nothing may come of it.
+                // Send read-only requests, which must have no effect.
                 self.ask(Request::ListJobs);
                 self.ask(Request::ListWorkers);
                 self.ask(Request::ListCheckpoints(JobRequest { job: id.clone() }));
@@ -245,7 +245,7 @@ impl World {
         self.ask(request);
     }
 
-    /// Its parts in another order, one more or one less of them, other settings; or a text that cannot run.
+    /// Generates another revision: pipelines reordered, added or removed, and other settings; sometimes one that cannot run.
     fn other_text(&mut self, number: usize, of: &str) -> String {
         let mut parts: Vec<&'static str> = PARTS.into_iter().filter(|part| of.contains(part)).collect();
         let first = self.between(0, parts.len() as u64 - 1) as usize;
@@ -270,7 +270,7 @@ impl World {
                 }
                 for lineage in &mut self.people.lineages {
                     if lineage.asked.is_some_and(|(_, asked)| asked == id) {
-                        lineage.asked = None; // again
+                        lineage.asked = None; // submit again
                     }
                 }
             }
@@ -281,7 +281,7 @@ impl World {
         }
     }
 
-    /// How many rows of each split a drained job has read, by region: as its last checkpoint says.
+    /// Number of rows that a drained job has read from each split, by region, according to its last checkpoint.
     pub fn drained_at(&self, job: &JobId) -> BTreeMap<u32, Vec<u32>> {
         let Some(meta) = self.coordinator.truth().jobs.get(job) else { return BTreeMap::new() };
         let planned = super::jobs::decode(&meta.plan);

@@ -1,5 +1,6 @@
-//! Sinks, and the world outside that they publish to. Rows are hidden in a batch of their own at the barrier, and become
-//! visible, all at once and once only, when their checkpoint is recorded or restored: as the file sink does by renaming.
+//! Simulated sinks, and the external system that they publish to. At a barrier the rows become a hidden batch, which is
+//! published atomically and exactly once when its checkpoint is recorded or restored, as the file sink does by
+//! renaming.
 
 use super::jobs::Row;
 use super::people::lineage_of;
@@ -7,18 +8,18 @@ use super::world::World;
 use ef_proto::ids::{DeploymentId, Epoch, JobId, OperatorId, SubtaskId};
 use std::collections::BTreeMap;
 
-/// A batch: (job, operator, the incarnation and the subtask that wrote it, its number).
+/// Identifies a batch: (job, operator, writing incarnation, writing subtask, sequence number).
 pub type Batch = (u64, OperatorId, u64, u32, u64);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Standing {
     Hidden,
     Published,
-    /// By the next incarnation: its checkpoint never was.
+    /// Deleted by the next incarnation, because its checkpoint never completed.
     Deleted,
 }
 
-/// (lineage, table).
+/// Identifies an output table: (lineage, table name).
 pub type Table = (usize, String);
 
 #[derive(Default)]
@@ -26,9 +27,9 @@ pub struct Outside {
     batches: BTreeMap<Batch, (Standing, Vec<Row>, Table)>,
     pub tables: BTreeMap<Table, Vec<Row>>,
     pub jobs: BTreeMap<JobId, u64>,
-    /// The incarnation that last took over what a subtask of a sink has written.
+    /// For each sink subtask, the latest incarnation that took over its output.
     taken_over: BTreeMap<(u64, OperatorId, u32), u64>,
-    /// How far each split was ever read: only a source that does not rewind looks here.
+    /// The furthest position ever read in each split. Used only by the deliberate bug of sources that do not rewind.
     pub furthest: BTreeMap<(usize, OperatorId, u32), u32>,
 }
 
@@ -48,7 +49,8 @@ impl World {
         *self.outside.jobs.entry(job.clone()).or_insert(next)
     }
 
-    /// Takes over from the old subtasks' blobs what is this one's, and publishes what the checkpoint holds.
+    /// Opens a sink subtask: takes over its share of the old subtasks' pending batches, and publishes those of the
+    /// restored checkpoint.
     pub fn open_sink(
         &mut self,
         deployment: &DeploymentId,
@@ -63,7 +65,7 @@ impl World {
         let mine = |writer: u32| writer % parallelism == subtask.index;
         let restored_batches: Vec<(Epoch, Batch)> = blobs.iter().flat_map(|blob| decode(blob)).collect();
         let incarnation = deployment.incarnation.0;
-        // What is left of earlier incarnations and in no checkpoint never was.
+        // Delete the hidden batches of earlier incarnations that are in no checkpoint.
         let of_sink = (job, subtask.operator, 0, 0, 0)..(job, subtask.operator, incarnation, 0, 0);
         for (batch, (standing, ..)) in self.outside.batches.range_mut(of_sink) {
             let kept = restored_batches.iter().any(|(_, kept)| kept == batch);
@@ -85,7 +87,7 @@ impl World {
         Ok(sink)
     }
 
-    /// Makes what is pending up to the epoch visible.
+    /// Publishes the pending batches up to `epoch`.
     pub fn commit(&mut self, sink: &mut Sink, epoch: Epoch) -> Result<(), String> {
         let (now, later): (Vec<_>, Vec<_>) = std::mem::take(&mut sink.pending).into_iter().partition(|p| p.0 <= epoch);
         sink.pending = later;
@@ -109,7 +111,7 @@ impl World {
         Ok(())
     }
 
-    /// The barrier: what was written so far is hidden in a batch of its own. Returns what it takes to publish it.
+    /// Handles a barrier: stages the rows written so far as a hidden batch. Returns the state needed to publish it.
     pub fn prepare(&mut self, sink: &mut Sink, epoch: Epoch) -> Result<Vec<u8>, String> {
         if !sink.rows.is_empty() {
             sink.written += 1;

@@ -1,5 +1,5 @@
-//! Keyed state as RocksDB keeps it: a table in memory, immutable files below it, snapshots that upload what is new and
-//! reuse the files of the newest snapshot that is known to be complete.
+//! Simulates keyed state as RocksDB stores it: a memtable, immutable files, and incremental snapshots that upload new
+//! files and reuse those of the newest snapshot that is known to be complete.
 
 use super::jobs::Row;
 use super::store::{Entries, Key};
@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// More files than this are merged into one.
+/// With more files than this, they are compacted into one.
 const FILES_MAX: usize = 4;
 
-/// A snapshot on its way: (name, a file that is there already or what is to be uploaded).
+/// A snapshot that awaits upload. Each file is a name with either an already uploaded file or the entries to upload.
 pub struct Staged {
     pub sequence: u64,
     pub db_uid: String,
@@ -24,7 +24,7 @@ pub struct Keyed {
     key_groups: Range<u16>,
     db_uid: String,
     live: BTreeMap<Key, Row>,
-    /// Changed since the last snapshot.
+    /// Entries changed since the last snapshot.
     changed: BTreeMap<Key, Option<Row>>,
     files: Vec<(String, Arc<Entries>)>,
     next_file: u64,
@@ -35,7 +35,8 @@ pub struct Keyed {
 }
 
 impl Keyed {
-    /// `db_uid` is fresh. `parents`: the old subtasks that hold a part of the key groups, with what is in their files.
+    /// Restores the state under a new `db_uid`. `parents`: the old subtasks that hold some of the key groups;
+    /// `content`: the entries of their files.
     pub fn restore(
         key_groups: Range<u16>,
         db_uid: String,
@@ -63,7 +64,7 @@ impl Keyed {
             keyed.live.extend(live.into_iter().filter(|((group, ..), _)| key_groups.contains(group)));
         }
         match parents[..] {
-            // The same key groups of one parent: its files go on, and so do their numbers.
+            // One parent with the same key groups: reuse its files and continue their numbering.
             [parent] if parent.key_groups == key_groups => {
                 let there = |file: &StateFile| (file.name.clone(), content[&file.path].clone());
                 keyed.files = parent.keyed.iter().map(there).collect();
@@ -120,7 +121,8 @@ impl Keyed {
         self.next_file += 1;
     }
 
-    /// `hasty`: takes them for good before their checkpoint is complete.
+    /// Records a snapshot's uploaded files. `hasty` enables the deliberate bug of reusing them before their checkpoint
+    /// has completed.
     pub fn uploaded(&mut self, sequence: u64, files: Vec<StateFile>, hasty: bool) {
         if hasty {
             self.confirmed.extend(by_name(files.clone()));
@@ -131,7 +133,7 @@ impl Keyed {
     pub fn complete(&mut self, epoch: Epoch) {
         while let Some((of, sequence)) = self.unconfirmed.front().copied().filter(|(of, _)| *of <= epoch) {
             self.unconfirmed.pop_front();
-            // An older one that never completed is passed over: its files may not be reused.
+            // Skip older snapshots that never completed: their files must not be reused.
             if of == epoch {
                 let later = self.uploaded.split_off(&(sequence + 1));
                 if let Some(files) = self.uploaded.remove(&sequence) {

@@ -1,5 +1,5 @@
-//! The object store: create-only puts, delays, errors whose outcome nobody knows, outages. What is asked of it goes on
-//! when the process that asked has gone, or does not.
+//! The simulated object store: create-only puts, delays, errors with unknown outcome, and outages. A request may or may
+//! not be executed after the requesting process has died.
 
 use super::jobs::Row;
 use super::world::{Event, World};
@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 /// (key group, key, window); for a counter the window is 0.
 pub type Key = (u16, u32, i64);
-/// A file of keyed state: what each key has become. None: it is gone.
+/// The contents of a state file: each key with its new value, or None if it was deleted.
 pub type Entries = Vec<(Key, Option<Row>)>;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Object {
-    /// As it is encoded.
+    /// An encoded manifest.
     Manifest(Vec<u8>),
     State(Arc<Entries>),
 }
@@ -38,16 +38,16 @@ pub enum Answer {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Trouble {
-    /// Whether it was done nobody knows.
+    /// The request failed, and it is unknown whether it was executed.
     Unavailable,
     Missing(String),
-    /// There is something else under that name.
+    /// A different object already exists at this path.
     Conflict(String),
 }
 
 pub type Answered = Result<Answer, Trouble>;
 
-/// Who has asked.
+/// The process and work item that sent a store request.
 #[derive(Clone, Copy, Debug)]
 pub enum Asker {
     Coordinator { life: u64, work: u64 },
@@ -58,7 +58,7 @@ pub enum Asker {
 pub struct Store {
     pub objects: BTreeMap<String, Object>,
     pub outage_until_ms: u64,
-    /// Files of each manifest that was ever recorded.
+    /// The files referenced by each manifest that was ever recorded.
     pub files: BTreeMap<(JobId, Epoch), Arc<BTreeSet<String>>>,
 }
 
@@ -76,7 +76,7 @@ impl World {
     pub fn store(&mut self, op: Op, asker: Asker) {
         let there = self.is_there(asker);
         if !there && self.chance(0.5) {
-            return; // it had not left the process
+            return; // the request had not been sent when the process died
         }
         let until = self.store.outage_until_ms;
         if self.now < until {

@@ -1,5 +1,5 @@
-//! One task: a tree of simulated operators behind its channels. Barriers are aligned by the worker's own `Alignment`, event
-//! time is merged by its own `Merge`; what the loop around them does is done here as there.
+//! A simulated task: a tree of simulated operators fed by input channels. It uses the worker's real `Alignment` for
+//! barriers and `Merge` for watermarks, and mirrors the worker's loop around them.
 
 use super::jobs::{END_OF_TIME, Row};
 use super::nodes::{Body, Node, Out, Target};
@@ -19,7 +19,7 @@ use std::sync::Arc;
 pub enum Frame {
     Rows(Vec<Row>),
     Mark(i64),
-    /// With the checkpoint that the source knew to be complete, and the generation of models.
+    /// A barrier: its epoch, the last checkpoint that the source knew to be complete, and the model generation.
     Barrier(Epoch, Epoch, u32),
     End,
 }
@@ -48,7 +48,7 @@ pub enum TaskEvent {
 
 pub struct Task {
     pub root: SubtaskId,
-    /// The root first; empty until the state is there.
+    /// The task's operators, the root first. Empty until the state has been fetched.
     pub nodes: Vec<Node>,
     channels: Vec<VecDeque<Frame>>,
     alignment: Alignment,
@@ -61,11 +61,11 @@ pub struct Task {
     ended: bool,
     wakes_at: Option<u64>,
     next_batch_ms: u64,
-    /// Told to leave, and has noticed.
+    /// The task was cancelled and has noticed it.
     noticed: bool,
 }
 
-/// What a step works with beside the task.
+/// The context in which a simulated task is stepped.
 pub struct Place<'a> {
     pub world: &'a mut World,
     pub worker: usize,
@@ -75,7 +75,7 @@ pub struct Place<'a> {
 
 type Run = Result<(), String>;
 
-/// Where the channels into a task come from: (position of the edge in the plan, index of the sender).
+/// The input channels of a task: (position of the edge in the plan, index of the sender).
 pub fn channels(plan: &Plan, to: SubtaskId) -> Vec<(usize, u32)> {
     let into = plan.edges.iter().enumerate().filter(|(_, edge)| edge.to == to.operator);
     let from = |(position, edge): (usize, &Edge)| {
@@ -91,7 +91,7 @@ pub fn channels(plan: &Plan, to: SubtaskId) -> Vec<(usize, u32)> {
 }
 
 impl Task {
-    /// The gates alone: other workers may send to it already.
+    /// Creates a task with only its input gates, so that other workers can already send to it.
     pub fn gates(root: SubtaskId, plan: &Plan) -> Task {
         let count = channels(plan, root).len();
         Task {
@@ -201,7 +201,7 @@ impl Task {
         }
     }
 
-    /// A source's turn.
+    /// Runs one step of a source task.
     fn read(&mut self, place: &mut Place<'_>) -> Run {
         if place.world.now < self.next_batch_ms {
             return Ok(());
@@ -232,7 +232,7 @@ impl Task {
             Frame::End => {
                 let step = self.alignment.on_end(channel);
                 self.aligned(step, place)?;
-                // What was stopped holds event time where it is: a later run goes on from there.
+                // A stopped channel keeps holding back the watermark: a later run resumes from there.
                 if !place.world.options.bugs.stopped_channels_close || self.alignment.all_ended() {
                     return Ok(());
                 }
@@ -258,7 +258,7 @@ impl Task {
         Ok(())
     }
 
-    /// After the last input: what is triggered from here on is answered at once.
+    /// Handles the end of all input. Checkpoints triggered from now on are snapshotted immediately.
     fn finish(&mut self, place: &mut Place<'_>) -> Run {
         self.flow(0, Frame::End, place, &mut Vec::new())?;
         self.ended = true;
@@ -280,7 +280,7 @@ impl Task {
         Ok(())
     }
 
-    /// A frame through a node, and what comes of it to those below.
+    /// Passes a frame through a node, and the node's output to its downstream nodes.
     fn flow(&mut self, at: usize, frame: Frame, place: &mut Place<'_>, snapshots: &mut Vec<NodeSnapshot>) -> Run {
         let (frames, snapshot) = self.nodes[at].process(frame, place.world)?;
         snapshots.extend(snapshot);
@@ -331,7 +331,7 @@ impl World {
         let Some(found) = self.workers[worker].agents.get_mut(&agent) else { return };
         let leaving = found.is_leaving();
         let Some(mut task) = found.tasks[position].take() else { return };
-        // It has been told to leave, and notices that once.
+        // A cancelled task runs one more step, in which it notices the cancellation.
         let gone = leaving && std::mem::replace(&mut task.noticed, true);
         let busy = !task.nodes.is_empty() && !gone;
         if task.wakes_at.is_some_and(|at| at <= self.now) {
@@ -363,7 +363,7 @@ impl World {
         }
     }
 
-    /// The operators of a task, from the state that is there.
+    /// Builds a task's operators from the fetched state.
     pub fn build_task(&mut self, worker: usize, agent: u64, position: usize) -> Run {
         let found = self.workers[worker].agents.get_mut(&agent).ok_or("the agent has gone")?;
         let mut task = found.tasks[position].take().expect("not in a step");

@@ -1,5 +1,5 @@
-//! What the coordinator's process does beside its loop: manifests put and read, sweeps, copies of savepoints, planning.
-//! Each piece is one request to the store after the other, tried again a few times.
+//! The coordinator's background work: writing and reading manifests, garbage collection, copying savepoints, and
+//! planning. Each work item is a sequence of store requests, each retried a few times.
 
 use super::coordinator::ToCoordinator;
 use super::jobs::{Planned, decode, plan};
@@ -44,13 +44,13 @@ enum What {
     Copy(Box<Copy>),
 }
 
-/// A checkpoint on its way to another place: as a savepoint, or into the root of a job that starts from it.
+/// A checkpoint that is being copied: to a savepoint, or into the directory of a job that starts from it.
 struct Copy {
     whose: Whose,
-    /// Places end with a slash.
+    /// The source location. Both locations end with a slash.
     from: String,
     to: String,
-    /// None: the newest there.
+    /// None: the newest checkpoint at the source location.
     epoch: Option<Epoch>,
     manifest: Option<Manifest>,
     files: VecDeque<String>,
@@ -91,7 +91,7 @@ impl World {
         self.go_on(Work { what, tries: 0 });
     }
 
-    /// Asks the store for what comes next.
+    /// Sends the work item's next request to the store.
     fn go_on(&mut self, work: Work) {
         let op = match &work.what {
             What::Put { job, manifest } => Op::Put {
@@ -280,7 +280,7 @@ impl World {
             let after = self.between(5, 100);
             return self.tell_coordinator(after, ToCoordinator::Done(Box::new(event)));
         };
-        // `…/chk/<epoch>` of a job, or a savepoint's directory.
+        // The location is `…/chk/<epoch>` of a job, or a savepoint's directory.
         let (from, epoch) = match place.split_once("chk/") {
             Some((from, epoch)) => (from.to_string(), epoch.parse().ok().map(Epoch)),
             None => (format!("{place}/"), None),

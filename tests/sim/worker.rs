@@ -1,4 +1,5 @@
-//! A worker's process: the real session machine, and simulated agents behind it. Keeps on its disk the term it has seen.
+//! Simulates a worker's process: the real session state machine with simulated agents. The last seen term is persisted
+//! on its disk.
 
 use super::agent::{Agent, ToAgent};
 use super::net;
@@ -20,20 +21,20 @@ pub enum ToWorker {
     Down {
         link: u64,
     },
-    /// The stream has room for some reports.
+    /// The control stream can accept more reports.
     Pull {
         link: u64,
     },
     Heartbeat {
         link: u64,
     },
-    /// Session's tick.
+    /// The session's timer has fired.
     Wake,
     Frame {
         wire: u64,
         frame: Frame,
     },
-    /// A channel to a deployment here has broken.
+    /// A channel to a deployment on this worker has broken.
     Broken {
         deployment: DeploymentId,
         peer: usize,
@@ -47,7 +48,7 @@ pub struct Worker {
     pub boot: u64,
     pub frozen: bool,
     pub stash: VecDeque<Event>,
-    /// Events of its tasks take so much longer.
+    /// Factor by which the events of this worker's tasks are delayed.
     pub slowness: u64,
     disk_term: u64,
     pub session: Session,
@@ -81,13 +82,13 @@ impl Worker {
         }
     }
 
-    /// The agent of a deployment, if its gates are there.
+    /// The agent of a deployment, if its input gates are open.
     pub fn agent_of(&self, deployment: &DeploymentId) -> Option<u64> {
         let number = self.numbers.get(deployment)?;
         self.agents.get(number).filter(|agent| !agent.is_leaving()).map(|_| *number)
     }
 
-    /// What it holds, as it would say now.
+    /// The deployments that the worker would report in a Hello now.
     pub fn held(&self) -> Vec<DeploymentId> {
         let mut session = self.session.clone();
         session.step(Step::Connected, 0);
@@ -127,7 +128,7 @@ impl World {
         self.tell_worker(worker, after, ToWorker::Dial);
     }
 
-    /// kill -9: all that it ran is lost.
+    /// Simulates kill -9: all tasks of the worker are lost.
     pub fn kill_worker(&mut self, worker: usize) {
         note!(self, "w{worker} is killed");
         for link in self.links_of(worker) {
@@ -139,14 +140,14 @@ impl World {
         }
         let process = &mut self.workers[worker];
         process.up = false;
-        process.boot += 1; // nothing that was meant for it reaches the next one
+        process.boot += 1; // events addressed to the old process must not reach the next one
         process.stash.clear();
         process.agents.clear();
         process.numbers.clear();
         self.wires.retain(|_, wire| wire.from.0 != worker);
     }
 
-    /// A frozen worker goes on: all that has come meanwhile comes now.
+    /// Resumes a frozen worker and delivers all events that arrived meanwhile.
     pub fn thaw_worker(&mut self, worker: usize) {
         let process = &mut self.workers[worker];
         if !std::mem::replace(&mut process.frozen, false) {
@@ -242,13 +243,13 @@ impl World {
         let process = &self.workers[worker];
         let Some(link) = process.link.filter(|_| !process.pulling && process.session.has_reports()) else { return };
         self.workers[worker].pulling = true;
-        // A stream that is full takes nothing for a while.
+        // A full stream accepts nothing for a while.
         let stuck = self.weather.stuck;
         let after = if self.chance(stuck) { self.between(100, 1_500) } else { self.between(0, 5) };
         self.tell_worker(worker, after, ToWorker::Pull { link });
     }
 
-    /// Steps the session and executes what it says, as the worker's host does.
+    /// Steps the session and executes its actions, as the worker's host does.
     pub fn step_session(&mut self, worker: usize, event: Step) {
         let now = self.now;
         let mut actions = VecDeque::from(self.workers[worker].session.step(event, now));

@@ -1,7 +1,7 @@
-//! One simulated cluster: virtual time, one queue of events, one source of chance. No threads, no clock.
+//! One simulated cluster: virtual time, one event queue, one random number generator. No threads, no real clock.
 //!
-//! A process (the coordinator, a worker) has a number of its life: what was meant for an earlier one is dropped. One that
-//! is frozen takes no events until it goes on, and then all at once.
+//! Each process (the coordinator, a worker) has an incarnation number, and events for an earlier incarnation are
+//! dropped. A frozen process handles no events until it is resumed, and then all at once.
 
 use super::agent::ToAgent;
 use super::coordinator::{Coordinator, ToCoordinator};
@@ -19,37 +19,37 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 
 pub const HEARTBEAT_MS: u64 = 400;
 pub const TIMEOUT_MS: u64 = 2_000;
-/// When the world begins.
+/// The virtual time at which the simulation starts.
 const START_MS: u64 = 1_000_000;
-/// After the last fault, all must have come to its end within this time.
+/// All jobs must end within this time after the last fault.
 const PATIENCE_MS: u64 = 240_000;
-/// Lines of the trace that a failure shows.
+/// Number of trace lines that a failure prints.
 const TRACE_LINES: usize = 120;
 
-/// What is switched off on purpose: the simulator must notice each of them.
+/// Deliberate bugs that can be enabled. The simulator must detect each of them.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bugs {
-    /// The coordinator's own: events of replaced deployments count, and nobody is told to leave.
+    /// A bug in the coordinator: it accepts events of replaced deployments, and does not cancel them.
     pub skip_fence: bool,
-    /// The coordinator's own: a new leader gives epochs out a second time.
+    /// A bug in the coordinator: a new leader assigns epochs a second time.
     pub reuse_epoch: bool,
     /// Sinks publish at the barrier, before the checkpoint is recorded.
     pub publish_at_barrier: bool,
-    /// Sources go on where they were, not where the checkpoint was.
+    /// Sources resume from their last position instead of the checkpointed one.
     pub no_rewind: bool,
-    /// Stores reuse files of snapshots that are still on their way, or never arrive.
+    /// State stores reuse files of snapshots that are still in flight, or never complete.
     pub reuse_unconfirmed: bool,
     /// Sweeps delete files of the checkpoint in flight as well.
     pub gc_ignores_in_flight: bool,
     /// Workers ack before their files are in the store.
     pub ack_before_upload: bool,
-    /// The coordinator's disk forgets, at a crash, what it said was durable.
+    /// At a crash, the coordinator's disk loses entries that it had reported as durable.
     pub lying_log: bool,
-    /// The checkpoint at which a text was replaced is retired before the new one has completed any.
+    /// The checkpoint at which a revision was replaced is retired before the new revision has completed one.
     pub retire_the_way_back: bool,
-    /// Event time passes channels that were stopped, so that windows fire which a later run goes on with.
+    /// The watermark ignores stopped channels, so windows fire that a later run should continue.
     pub stopped_channels_close: bool,
-    /// Operators take a version of their model as soon as it is loaded.
+    /// Operators switch to a model version as soon as it is loaded, without waiting for a barrier.
     pub switch_at_once: bool,
 }
 
@@ -57,12 +57,12 @@ pub struct Bugs {
 pub struct Options {
     pub seed: u64,
     pub bugs: Bugs,
-    /// Keeps what happens in words, the last of it or all.
+    /// Whether to record a trace of events: the last lines, or all with `whole_trace`.
     pub trace: bool,
     pub whole_trace: bool,
-    /// The checks that look into the coordinator's decisions are left out: only what users see counts.
+    /// Whether to skip the checks of the coordinator's internal decisions, and check only what users can see.
     pub outside_only: bool,
-    /// The rows that are copied are scored on their way.
+    /// Whether the copy pipeline scores its rows with a model.
     pub models: bool,
 }
 
@@ -74,7 +74,7 @@ pub struct Stats {
     pub deployments: u64,
     pub rescales: u64,
     pub moves: u64,
-    /// Texts that took the place of others, and those that were given up for them again.
+    /// Number of revisions that replaced another; `backs` counts those that were rolled back.
     pub replaced: u64,
     pub backs: u64,
     pub savepoints: u64,
@@ -103,11 +103,11 @@ impl Stats {
 }
 
 thread_local! {
-    /// The last of what happened, in words. Not in the world, which a panic takes with it.
+    /// The most recent trace lines. They are stored outside the `World`, which a panic would drop.
     static TRACE: RefCell<VecDeque<String>> = const { RefCell::new(VecDeque::new()) };
 }
 
-/// What was written down on this thread.
+/// The trace recorded on this thread.
 pub fn trace() -> String {
     TRACE.with_borrow(|trace| trace.iter().map(|line| format!("{line}\n")).collect())
 }
@@ -140,7 +140,7 @@ pub enum Event {
     Heal(Fault),
     /// No more faults from here on.
     Calm,
-    /// People look, and do something.
+    /// The simulated users check the cluster and may act.
     Look,
 }
 
@@ -177,7 +177,7 @@ pub struct World {
     pub workers: Vec<Worker>,
     pub links: BTreeMap<u64, Link>,
     pub wires: BTreeMap<u64, Wire>,
-    /// Pairs of places that do not reach each other, the smaller one first.
+    /// Pairs of nodes that cannot reach each other, the smaller number first.
     pub partitions: BTreeSet<(usize, usize)>,
     pub store: Store,
     pub outside: Outside,
@@ -192,7 +192,7 @@ pub struct World {
     failure: Option<String>,
 }
 
-/// Says what happens, if anybody listens.
+/// Adds a line to the trace, if tracing is enabled.
 #[macro_export]
 macro_rules! note {
     ($world:expr, $($words:tt)*) => {
@@ -242,7 +242,7 @@ impl World {
         world
     }
 
-    /// Until all jobs have come to their end, or something is wrong.
+    /// Runs until all jobs have ended, or a check fails.
     pub fn run(mut self) -> Result<Stats, String> {
         while self.failure.is_none() {
             let Some(Entry { at: Reverse((at, _)), event }) = self.queue.pop() else {
@@ -336,7 +336,7 @@ impl World {
         self.later(after_ms, Event::Agent { worker, boot, agent, what });
     }
 
-    /// Whether the process that has asked is still there.
+    /// Whether the process that sent a store request is still alive.
     pub fn is_there(&self, asker: Asker) -> bool {
         match asker {
             Asker::Coordinator { life, .. } => self.coordinator.life == life,
@@ -369,7 +369,7 @@ impl World {
         self.numbers
     }
 
-    /// Something is wrong; the first counts.
+    /// Records a failure. Only the first one is reported.
     pub fn fail(&mut self, message: impl Into<String>) {
         let message = message.into();
         note!(self, "FAILURE: {message}");

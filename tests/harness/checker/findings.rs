@@ -1,4 +1,4 @@
-//! What a check found to be wrong: the first few of each kind in words, the rest as a number.
+//! Violations found by a check: the first few of each kind are described, the rest only counted.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ impl Findings {
         self.kinds.iter().map(|(name, kind)| (name.as_str(), kind.count)).collect()
     }
 
-    /// Err: all of it as text, with the seed that repeats it.
+    /// Returns an error that lists all findings and the seed that reproduces them, if there are any.
     pub fn verdict(&self, seed: u64) -> Result<(), String> {
         if self.is_empty() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! What a sink has published: visible files in the order in which they were written, or what a topic shows.
+//! Reads a sink's published output: visible files in write order, or the committed records of a topic.
 
 use super::Findings;
 use super::topic::Topic;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 /// One visible file `part-<writer>-<incarnation>-<subtask>-<counter>.json`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// Of the job among those that went on from each other's savepoints.
+    /// Index of the job that wrote this part, in a chain of jobs that each resumed from the previous job's savepoint.
     pub generation: u32,
     pub incarnation: u64,
     pub subtask: u64,
@@ -17,7 +17,7 @@ pub struct Part {
     pub text: String,
 }
 
-/// Of one sink.
+/// The published output of one sink.
 pub enum Output {
     Files(Files),
     Topic(Topic),
@@ -28,7 +28,7 @@ impl Output {
     pub fn next_generation(&mut self) {
         match self {
             Output::Files(files) => files.next_generation(),
-            // Its order is the broker's.
+            // The broker already orders a topic's records.
             Output::Topic(_) => {}
         }
     }
@@ -40,7 +40,7 @@ impl Output {
         }
     }
 
-    /// All parts in order. What is visible and no whole part is a finding: (h).
+    /// Reads all parts in order. A visible file that is not a complete part violates (h) and is recorded as a finding.
     pub fn read(&mut self, findings: &mut Findings) -> Vec<Part> {
         match self {
             Output::Files(files) => files.read(findings),
@@ -56,7 +56,7 @@ impl Output {
         }
     }
 
-    /// Of files: incarnations whose rows were published.
+    /// The incarnations whose rows were published. Only for file output.
     pub fn incarnations(&self) -> BTreeSet<u64> {
         match self {
             Output::Files(files) => files.incarnations(),
@@ -68,10 +68,10 @@ impl Output {
 /// The directory of one sink.
 pub struct Files {
     directory: PathBuf,
-    /// In which generation each writer, a digest of job and operator, was first seen.
+    /// The generation in which each writer was first seen. A writer is a digest of job and operator.
     pub(super) writers: BTreeMap<String, u32>,
     pub(super) generation: u32,
-    /// Files that are counted already. A visible file never changes.
+    /// Files that were already counted. A visible file never changes.
     counted: BTreeSet<String>,
     rows: usize,
 }
@@ -93,7 +93,7 @@ impl Files {
         }
     }
 
-    /// Names of the files that others can see, sorted.
+    /// Sorted names of the published files.
     fn visible(&self) -> Vec<String> {
         names(&self.directory).into_iter().filter(|name| !name.starts_with(['.', '_'])).collect()
     }
@@ -153,7 +153,7 @@ fn names(directory: &Path) -> Vec<String> {
     names
 }
 
-/// Writer; incarnation, subtask, counter.
+/// Parses a part file's name into the writer and `[incarnation, subtask, counter]`.
 fn parse(name: &str) -> Option<(&str, [u64; 3])> {
     let stem = name.strip_prefix("part-")?.strip_suffix(".json")?;
     let (writer, numbers) = stem.split_once('-')?;

@@ -1,7 +1,7 @@
-//! (g): what lies in a job's part of the object store, against what its retained checkpoints need.
+//! Check (g): compares a job's files in the object store with those that its retained checkpoints need.
 //!
-//! A file that no retained manifest names has leaked; a file that one names and that is not there, or not whole, cannot
-//! be restored. Only manifests and state files are looked at: the small notes beside them are kept on purpose.
+//! A file that no retained manifest references has leaked; a referenced file that is missing or incomplete cannot be
+//! restored. Only manifests and state files are checked: the small metadata files beside them are retained on purpose.
 
 use super::Findings;
 use ef_proto::checkpoint::{Manifest, StateFile, path};
@@ -10,13 +10,13 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Epochs of the rows of `efctl get checkpoints -o json` that are retained.
+/// The epochs of the retained checkpoints in the output of `efctl get checkpoints -o json`.
 pub fn retained(checkpoints: &[Value]) -> BTreeSet<u64> {
     let retained = checkpoints.iter().filter(|row| row["retained"] == true);
     retained.filter_map(|row| row["epoch"].as_u64()).collect()
 }
 
-/// `root` is `<state>/jobs/<job>` as files, and nobody writes to it.
+/// Checks the job's files. `root` is the local directory of `<state>/jobs/<job>`, and must not be written to meanwhile.
 pub fn check(root: &Path, retained: &BTreeSet<u64>, findings: &mut Findings) {
     let mut objects = Vec::new();
     walk(root, &mut objects);
@@ -56,7 +56,7 @@ pub fn check(root: &Path, retained: &BTreeSet<u64>, findings: &mut Findings) {
 }
 
 fn walk(folder: &Path, found: &mut Vec<PathBuf>) {
-    // What is listed may be deleted meanwhile.
+    // A listed entry may be deleted concurrently.
     for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
         let path = entry.path();
         if path.is_dir() { walk(&path, found) } else { found.push(path) }

@@ -1,4 +1,4 @@
-//! Negative controls: the output of a tiny model of the job passes, and with any one fault in it does not.
+//! Negative controls: the output of a tiny model of the job passes the checker, and fails with any one fault injected.
 
 use super::store;
 use super::*;
@@ -11,14 +11,14 @@ use tempfile::TempDir;
 
 const SEED: u64 = 4711;
 
-/// What a job of two subtasks has left that was restarted once, and taken over from a savepoint once.
+/// Simulated output of a job with two subtasks that was restarted once and resumed from a savepoint once.
 struct Model {
     work: TempDir,
     job: Job,
     input: Vec<Row>,
 }
 
-/// Deployments: writer, incarnation, and how many partitions it read.
+/// For each deployment: writer, incarnation, and the number of partitions that it read.
 const DEPLOYMENTS: [(&str, u64, u32); 3] = [("aaaa", 1, 4), ("aaaa", 3, 4), ("bbbb", 1, 4)];
 
 impl Model {
@@ -77,7 +77,7 @@ impl Model {
         put(&self.job.windows().join(".published-aaaa-0"), "7\n");
     }
 
-    /// The windows before the takeover, or those after it.
+    /// The window results before the savepoint, or those after it.
     fn windows(&self, before: bool) -> String {
         let mut windows: BTreeMap<(i64, u32), Vec<i64>> = BTreeMap::new();
         for row in &self.input {
@@ -95,7 +95,7 @@ impl Model {
 
     fn check(&self) -> Result<Checked, String> {
         let mut outputs = Outputs::of(&self.job);
-        // The takeover was seen when only the first writer's files were there.
+        // Simulate that the generation changed when only the first writer's files existed.
         for output in outputs.all_mut() {
             let Output::Files(output) = output else { unreachable!("the model writes files") };
             output.writers = BTreeMap::from([("aaaa".to_string(), 0)]);
@@ -104,7 +104,7 @@ impl Model {
         outputs.check(SEED, &self.input)
     }
 
-    /// Breaks one file by a change of its lines; the check must name the fault.
+    /// Corrupts one file by changing its lines, and asserts that the checker reports `fault`.
     #[track_caller]
     fn caught(file: &str, fault: &str, change: impl FnOnce(&mut Vec<String>)) {
         let model = Model::new();
@@ -134,7 +134,7 @@ fn what_the_model_writes_passes() {
     let Checked { rows, changes, windows, leftovers } = checked;
     assert_eq!((rows, leftovers), (2400, 0));
     assert!(changes > 4000 && windows > 200, "{checked:?}");
-    // Left over by an attempt that came to nothing: told, and no fault.
+    // A leftover of a failed attempt is reported, but is not a violation.
     put(&model.job.echo().join(".part-aaaa-2-0-0.inprogress"), "{");
     assert_eq!(model.check().expect("it is hidden").leftovers, 1);
 }
@@ -159,7 +159,7 @@ fn files_of_a_whole_epoch_that_came_twice_are_caught() {
 }
 
 #[test]
-fn row_that_nobody_sent_and_row_with_other_values_are_caught() {
+fn unexpected_and_altered_rows_are_caught() {
     let file = "echo/part-aaaa-1-1-1.json";
     Model::caught(file, "row that was never sent", |lines| {
         lines.push(r#"{"source":"a","partition":1,"seq":4000,"k":"key-1","amount":1}"#.into());
@@ -173,7 +173,7 @@ fn row_that_nobody_sent_and_row_with_other_values_are_caught() {
 #[test]
 fn rows_out_of_order_are_caught() {
     Model::caught("echo/part-bbbb-1-0-0.json", "row out of order", |lines| lines.swap(5, 6));
-    // Across deployments: what the second wrote stands before what the first did.
+    // Across deployments: the second deployment's rows come before those of the first.
     let model = Model::new();
     let echo = model.job.echo();
     let (early, late) = (echo.join("part-aaaa-1-0-2.json"), echo.join("part-aaaa-3-0-2.json"));
@@ -198,7 +198,7 @@ fn partition_that_two_subtasks_read_is_caught() {
 
 #[test]
 fn wrong_sum_is_caught() {
-    // A change that is missing shows in the chain; a last one also in the sum.
+    // A missing change breaks the changelog's sequence; a missing last change also alters the final sum.
     Model::caught("sums/part-aaaa-1-0-1.json", "change that does not fit", |lines| drop(lines.remove(40)));
     Model::caught("sums/part-bbbb-1-1-3.json", "sum lost", |lines| drop(lines.pop()));
     Model::caught("sums/part-bbbb-1-1-3.json", "wrong sum", |lines| {
@@ -218,7 +218,7 @@ fn sums_that_were_counted_again_from_an_older_state_are_caught() {
 }
 
 #[test]
-fn windows_doubled_lost_wrong_and_of_nothing_are_caught() {
+fn duplicate_lost_wrong_and_spurious_windows_are_caught() {
     let file = "windows/part-aaaa-3-0-0.json";
     Model::caught(file, "window came again", |lines| lines.push(lines[9].clone()));
     Model::caught(file, "window lost", |lines| drop(lines.remove(9)));
@@ -228,7 +228,7 @@ fn windows_doubled_lost_wrong_and_of_nothing_are_caught() {
 }
 
 #[test]
-fn what_can_be_seen_and_is_not_committed_is_caught() {
+fn visible_uncommitted_output_is_caught() {
     Model::caught("echo/part-aaaa-1-0-0.json", "line that is no JSON", |lines| lines[2].truncate(20));
     let model = Model::new();
     let path = model.job.echo().join("part-aaaa-1-0-0.json");
@@ -241,7 +241,7 @@ fn what_can_be_seen_and_is_not_committed_is_caught() {
 }
 
 #[test]
-fn only_the_first_few_of_a_kind_are_told() {
+fn only_the_first_few_findings_of_a_kind_are_described() {
     let model = Model::new();
     put(&model.job.echo().join("part-aaaa-1-0-0.json"), &ndjson(&[]));
     let text = model.check().expect_err("200 rows are lost");
@@ -335,7 +335,7 @@ fn leaked_files_and_manifests_are_caught() {
     let model = StoreModel::new();
     put(&model.at("shared/0000000000000001/0/db/1-2-000000.sst"), "old");
     model.is_caught(&[3, 4], "state file leaked");
-    // Not retained any more, and still there; its file is in use by the other one.
+    // Checkpoint 3 is no longer retained but still exists; its state file is shared with checkpoint 4.
     StoreModel::new().is_caught(&[4], "manifest leaked");
 }
 
@@ -365,7 +365,7 @@ fn manifests_that_are_missing_damaged_or_of_another_epoch_are_caught() {
 }
 
 #[test]
-fn retained_checkpoints_are_those_that_the_coordinator_says() {
+fn retained_checkpoints_are_those_the_coordinator_lists() {
     let rows: Value = serde_json::from_str(
         r#"[{"epoch":3,"state":"COMPLETED","retained":false},{"epoch":4,"state":"COMPLETED","retained":true},
             {"epoch":5,"state":"IN_PROGRESS","retained":false}]"#,

@@ -1,4 +1,4 @@
-//! What a Kafka sink has published: what readers of committed records see, and that nothing is left half done.
+//! Reads a Kafka sink's output as a `read_committed` consumer, and checks that no transaction is left open.
 
 use super::Findings;
 use super::output::Part;
@@ -14,7 +14,7 @@ pub struct Topic {
 }
 
 impl Topic {
-    /// The broker must be there.
+    /// Opens the topic of `table`. The broker must be running.
     pub fn of(topics: &Topics, table: &str) -> Topic {
         let name = topics.of(table);
         let counter = topics.client().counter(&name, Isolation::Committed).expect("the topic was made for this test");
@@ -25,7 +25,7 @@ impl Topic {
         self.counter.records()
     }
 
-    /// A part for each partition. To be called when the job has ended: a transaction that is still open is a finding.
+    /// Returns one part per partition. Call this after the job has ended: an open transaction is recorded as a finding.
     pub fn read(&mut self, findings: &mut Findings) -> Vec<Part> {
         let client = self.topics.client();
         if let Err(e) = client.wait_closed(&self.name) {
@@ -53,8 +53,8 @@ impl Topic {
     }
 }
 
-/// The markers of all that ever wrote, after a job that was drained: none is beyond its last checkpoint, and the windows
-/// that its end fired have brought theirs behind `before`, the last one before that.
+/// Checks the epoch markers of all writers after a job was drained: none is beyond `last_epoch`, and the windows fired
+/// by the drain have advanced their markers past `before`, the last checkpoint before the drain.
 pub fn check_markers(topics: &Topics, before: u64, last_epoch: u64, findings: &mut Findings) {
     let client = topics.client();
     let groups = client.groups().unwrap_or_else(|e| {

@@ -1,10 +1,10 @@
-//! The broker of a run as something that goes away and comes back; whoever has to do with it never waits.
+//! The Kafka broker of a fault run, which can be killed, frozen and restarted without blocking the caller.
 
 use crate::servers::kafka::Kafka;
 use std::thread::JoinHandle;
 
 pub struct Broker {
-    /// None while it starts.
+    /// None while the broker is starting.
     kafka: Option<Kafka>,
     starting: Option<JoinHandle<Result<Kafka, String>>>,
 }
@@ -30,7 +30,7 @@ impl Broker {
         self.kafka().thaw();
     }
 
-    /// Begins to start it again.
+    /// Restarts the broker in the background.
     pub fn start(&mut self) {
         let mut kafka = self.kafka.take().expect("one fault at a time is about the broker");
         let start =
@@ -38,7 +38,7 @@ impl Broker {
         self.starting = Some(std::thread::spawn(start));
     }
 
-    /// Whether it does again.
+    /// Whether the broker is serving requests again.
     pub fn serves(&mut self) -> Result<bool, String> {
         if let Some(starting) = self.starting.take_if(|starting| starting.is_finished()) {
             self.kafka = Some(starting.join().map_err(|_| "the broker does not come back".to_string())??);

@@ -1,14 +1,14 @@
-//! An `efctl` command that is said again until it succeeds, without holding up who waits for it: the coordinator may be
-//! away just then, and it is the driver that has to bring it back.
+//! An `efctl` command that is retried until it succeeds, without blocking the caller: the coordinator may be down, and
+//! the calling fault driver is what has to restart it.
 
 use crate::cluster::Cluster;
 use crate::{Done, Running};
 use std::time::{Duration, Instant};
 
-/// A try that takes longer is given up; the next one may find the cluster in a better state.
+/// Timeout of one attempt; the next attempt may find the cluster in a better state.
 const TRY_LIMIT: Duration = Duration::from_secs(60);
 const BETWEEN_TRIES: Duration = Duration::from_millis(500);
-/// Every fault ends long before; whatever still fails then is no consequence of one.
+/// Timeout of all attempts. Every fault ends much sooner, so a command that still fails has another cause.
 const LIMIT: Duration = Duration::from_secs(240);
 
 pub struct Call {
@@ -19,11 +19,11 @@ pub struct Call {
     last: String,
 }
 
-/// What has become of it.
+/// The status of a retried command.
 pub enum Progress {
-    /// It runs, or will be tried again.
+    /// The command is running, or will be retried.
     Waiting,
-    /// A try failed; the caller may see whether it has come about nevertheless.
+    /// An attempt failed; the caller may check whether it took effect nevertheless.
     TryFailed(Done),
     Succeeded(Done),
 }
@@ -34,7 +34,7 @@ impl Call {
         Call { args, running: None, next_try: now, deadline: now + LIMIT, last: String::new() }
     }
 
-    /// Err: it did not succeed in all the time there was.
+    /// Advances the command without blocking. Returns an error if it has not succeeded within `LIMIT`.
     pub fn poll(&mut self, cluster: &Cluster, now: Instant) -> Result<Progress, String> {
         let Some((running, since)) = &mut self.running else {
             if now >= self.deadline {

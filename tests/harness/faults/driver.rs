@@ -1,5 +1,5 @@
-//! Brings the faults of a schedule about, ends them, and feeds the job all the while: one loop that never waits for
-//! anything but the clock, because it is what brings the cluster back.
+//! Injects and heals the faults of a schedule while feeding the job. The loop blocks only on the clock, because it is
+//! also what restores the cluster.
 
 mod doing;
 mod finish;
@@ -22,21 +22,21 @@ use std::fmt::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Each worker has several, and one that was frozen comes back with one that has expired.
+/// Short enough that each worker renews its certificate several times, and a frozen worker wakes up with an expired one.
 const CERTIFICATE_LIFE: &str = "6s";
-/// Of each worker's disk where it is to be full. RocksDB reserves more than it writes.
+/// Size of each worker's disk in runs with disk-full faults. RocksDB reserves more space than it writes.
 const DISK_MEGABYTES: u32 = 96;
-/// Partitions that come before the first fault, and after the last.
+/// Number of input partitions fed before the first fault, and after the last.
 const BEFORE_AND_AFTER: u32 = 8;
-/// Between two looks at whether the job has failed.
+/// Interval between checks of whether the job has failed.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
-/// Nothing new can be seen for so long although nothing is wrong any more: it is stuck.
+/// The job counts as stuck if no new output appears for this long after all faults are healed.
 const STUCK_AFTER: Duration = PATIENCE;
 
 pub fn run_on(directory: &Path, plan: &Plan, kafka: Option<Kafka>) -> Result<Report, Failure> {
     let mut driver = Driver::start(directory, plan, kafka);
     let ended = driver.run();
-    // Before the processes go.
+    // Collect the logs before the processes are dropped.
     let log = std::mem::take(&mut driver.log);
     let told = |what: String| format!("{what}\n--- faults\n{log}{}", driver.cluster.tails());
     match ended {
@@ -50,14 +50,14 @@ struct Driver<'a> {
     plan: &'a Plan,
     began: Instant,
     log: String,
-    // Before the disks: processes go first.
+    // Declared before the disks, so that the processes are dropped first.
     cluster: Cluster,
     disks: Vec<Disk>,
     store: Store,
     /// None: the job reads and writes files.
     broker: Option<Broker>,
     job: Job,
-    /// Ids of all submissions, the newest last.
+    /// Job ids of all submissions, the newest last.
     submitted: Vec<String>,
     feeder: Feeder,
     next_feed: Instant,
@@ -130,7 +130,7 @@ impl Driver<'_> {
         }
     }
 
-    /// What was checked, and how often the job was restarted.
+    /// Returns the amounts of output checked, and the number of job restarts.
     fn run(&mut self) -> Result<(Checked, u64), Failure> {
         self.feeder.feed(BEFORE_AND_AFTER);
         let parallelism = self.plan.parallelism.to_string();
@@ -155,7 +155,7 @@ impl Driver<'_> {
         }
         self.outlast()?;
         if self.kinds.contains(&Kind::KillWorker) {
-            // Most workers may have been idle when something happened to them. This one is missed.
+            // Earlier faults may have hit only idle workers, so kill one that runs tasks.
             let busy = self.busy_worker()?;
             let step = Step { pause: Duration::ZERO, fault: Fault::KillWorker(busy), lasts: Duration::from_secs(1) };
             self.begin(step, Instant::now())?;
@@ -172,7 +172,7 @@ impl Driver<'_> {
         Ok(())
     }
 
-    /// One that runs tasks of the job, once it runs.
+    /// Waits until the job runs, and returns a worker that runs some of its tasks.
     fn busy_worker(&mut self) -> Result<usize, Failure> {
         let limit = Instant::now() + STUCK_AFTER;
         loop {
@@ -209,7 +209,7 @@ impl Driver<'_> {
         !fault.targets().into_iter().any(|target| self.is_hit(target))
     }
 
-    /// A moment of the run.
+    /// Runs one iteration of the driver's loop.
     fn tick(&mut self) -> Result<(), Failure> {
         let now = Instant::now();
         if now >= self.next_feed {
@@ -231,7 +231,7 @@ impl Driver<'_> {
         Ok(())
     }
 
-    /// Whatever ends by itself, or fails, is found at once.
+    /// Fails the run as soon as a process has exited unexpectedly or the job has failed.
     fn look(&mut self, now: Instant) -> Result<(), Failure> {
         for n in 0..self.plan.workers {
             let expected = !self.active.iter().any(|active| active.fault == Fault::KillWorker(n));

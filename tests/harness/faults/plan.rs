@@ -1,4 +1,4 @@
-//! One run of faults: what it is to be, and how it ended.
+//! The configuration and the outcome of one fault-injection run.
 
 use super::driver::run_on;
 use super::schedule::Kind;
@@ -8,15 +8,15 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
-/// One run.
+/// The configuration of one fault-injection run.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub seed: u64,
     pub faults: usize,
     pub kinds: Vec<Kind>,
-    /// 0: one `efctl serve` is the whole cluster, and its faults are the coordinator's.
+    /// Number of workers. With 0, one `efctl serve` is the whole cluster and gets the coordinator's faults.
     pub workers: usize,
-    /// At the start; rescaling stays from 1 to twice the workers but two, so that one of them may be away.
+    /// Initial parallelism. Rescaling stays within `1..=2 * workers - 2`, so that one worker may be down.
     pub parallelism: u32,
     pub freeze_ms: RangeInclusive<u64>,
     pub pause_ms: RangeInclusive<u64>,
@@ -32,28 +32,28 @@ pub struct Plan {
 
 #[derive(Debug)]
 pub enum Failure {
-    /// The job has ended, and what it wrote is not right.
+    /// The job has ended with wrong output.
     Output(String),
-    /// It failed, or does not go on, or a process ended by itself.
+    /// The job failed or stalled, or a process exited unexpectedly.
     Job(String),
 }
 
-/// Of a run in which all was well.
+/// The summary of a fault-injection run that passed.
 #[derive(Clone, Debug)]
 pub struct Report {
     pub checked: Checked,
     pub faults: usize,
-    /// As often as the job was restarted, over all its submissions.
+    /// Number of job restarts, over all submissions.
     pub restarts: u64,
     pub log: String,
 }
 
-/// Runs it in a directory of its own.
+/// Runs the plan in `directory`, which no other run may use.
 pub fn run(directory: &Path, plan: &Plan) -> Result<Report, Failure> {
     run_on(directory, plan, None)
 }
 
-/// The same with Kafka on both sides of the job: this broker, which may be broken.
+/// Like `run`, with Kafka as the job's source and sinks. Faults may also hit this broker.
 pub fn run_over(kafka: Kafka, directory: &Path, plan: &Plan) -> Result<Report, Failure> {
     run_on(directory, plan, Some(kafka))
 }

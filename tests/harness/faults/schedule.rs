@@ -1,4 +1,4 @@
-//! Which faults come when: a pure function of the seed.
+//! The order and timing of faults, as a pure function of the seed.
 
 use crate::proxy::Direction;
 use rand::rngs::SmallRng;
@@ -8,7 +8,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// What can be drawn.
+/// The kinds of fault that a schedule can contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     KillWorker,
@@ -22,7 +22,7 @@ pub enum Kind {
     Rescale,
     Upgrade,
     Drain,
-    /// Only over Kafka, as the next one.
+    /// Only for jobs that use Kafka, like `FreezeBroker`.
     KillBroker,
     FreezeBroker,
     /// Only with TLS.
@@ -32,7 +32,7 @@ pub enum Kind {
 impl Kind {
     pub const BROKER: [Kind; 2] = [Kind::KillBroker, Kind::FreezeBroker];
 
-    /// Of any cluster.
+    /// The fault kinds that apply to any cluster.
     pub const ALL: [Kind; 11] = [
         Kind::KillWorker,
         Kind::KillCoordinator,
@@ -51,43 +51,43 @@ impl Kind {
 /// How a link is cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cut {
-    /// Connections are reset, and new ones too.
+    /// Existing and new connections are reset.
     Reset,
-    /// Nothing gets through, and nobody is told.
+    /// Nothing gets through, and neither end is notified.
     Silent,
-    /// One direction is silent.
+    /// Nothing gets through in one direction.
     HalfOpen(Direction),
 }
 
-/// Workers by their number.
+/// A fault to inject into a cluster. Workers are identified by index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// kill -9, and a new start after the time.
+    /// kill -9, and a restart after the fault's duration.
     KillWorker(usize),
     KillCoordinator,
-    /// SIGSTOP for the time: longer than the heartbeat timeout makes it a zombie.
+    /// SIGSTOP for the fault's duration. Longer than the heartbeat timeout, it makes the worker a zombie.
     FreezeWorker(usize),
     FreezeCoordinator,
-    /// From the other workers to this one.
+    /// Cuts the connections from the other workers to this worker.
     CutData(usize, Cut),
-    /// Between this worker and the coordinator.
+    /// Cuts the connection between this worker and the coordinator.
     CutControl(usize, Cut),
     StoreDown,
     DiskFull(usize),
-    /// To another parallelism, while it runs.
+    /// Rescales the running job to this parallelism.
     Rescale(u32),
-    /// A savepoint, the end of the job, and a new one from there at this parallelism.
+    /// Stops the job with a savepoint, and starts a new job from it at this parallelism.
     Upgrade(u32),
-    /// Its tasks move away; it takes new ones after the time.
+    /// Moves the worker's tasks to other workers; it accepts tasks again after the fault's duration.
     Drain(usize),
-    /// kill -9, and a new start after the time.
+    /// kill -9, and a restart after the fault's duration.
     KillBroker,
     FreezeBroker,
-    /// Another root signs certificates, and the old one is dropped once all workers have one of the new root.
+    /// Rotates the root certificate. The old root is dropped once all workers have a certificate from the new one.
     ReplaceRoot,
 }
 
-/// What only one fault at a time is about.
+/// A component that only one fault may affect at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     Coordinator,
@@ -112,7 +112,7 @@ impl Fault {
             Fault::Rescale(_) => vec![Target::Job],
             Fault::KillBroker | Fault::FreezeBroker => vec![Target::Broker],
             Fault::ReplaceRoot => vec![Target::Root],
-            // A submission whose answer is lost cannot be told from one that did not come about.
+            // Keep the coordinator up: a submission whose response is lost looks the same as one that failed.
             Fault::Upgrade(_) => vec![Target::Job, Target::Coordinator],
         }
     }
@@ -140,7 +140,8 @@ impl fmt::Display for Fault {
     }
 }
 
-/// `pause` after the one before it began, or once its targets are free, `fault` begins; it ends after `lasts`.
+/// One entry of a schedule: `fault` begins `pause` after the previous fault began, or once its targets are free, and
+/// ends after `lasts`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Step {
     pub pause: Duration,
@@ -153,12 +154,12 @@ pub struct Menu {
     pub workers: usize,
     pub kinds: Vec<Kind>,
     pub parallelism: RangeInclusive<u32>,
-    /// How long a worker stands still.
+    /// How long a worker stays frozen.
     pub freeze_ms: RangeInclusive<u64>,
     pub pause_ms: RangeInclusive<u64>,
 }
 
-/// `count` faults. Kinds come in rounds, each once a round, so that also a short schedule has of everything.
+/// Draws `count` faults in rounds that contain each kind once, so that even a short schedule covers all kinds.
 pub fn schedule(seed: u64, count: usize, menu: &Menu) -> Vec<Step> {
     assert!(!menu.kinds.is_empty(), "nothing to draw from");
     let mut rng = SmallRng::seed_from_u64(seed);
@@ -177,7 +178,7 @@ pub fn schedule(seed: u64, count: usize, menu: &Menu) -> Vec<Step> {
 }
 
 fn draw(kind: Kind, menu: &Menu, parallelism: &mut u32, rng: &mut SmallRng) -> Step {
-    // Without workers only faults of others are drawn.
+    // Without workers, no worker faults are drawn and this index is unused.
     let worker = rng.random_range(0..menu.workers.max(1));
     let cut = match rng.random_range(0..4) {
         0 => Cut::Reset,
@@ -185,7 +186,7 @@ fn draw(kind: Kind, menu: &Menu, parallelism: &mut u32, rng: &mut SmallRng) -> S
         2 => Cut::HalfOpen(Direction::ToServer),
         _ => Cut::HalfOpen(Direction::ToClient),
     };
-    // To where it is already would change nothing.
+    // Rescaling to the current parallelism would change nothing.
     let mut other = rng.random_range(menu.parallelism.clone());
     if other == *parallelism {
         other = if other == *menu.parallelism.end() { *menu.parallelism.start() } else { other + 1 };
@@ -231,12 +232,12 @@ mod tests {
     fn same_seed_gives_the_same_faults() {
         assert_eq!(schedule(1, 100, &menu()), schedule(1, 100, &menu()));
         assert_ne!(schedule(1, 100, &menu()), schedule(2, 100, &menu()));
-        // A longer one begins as the shorter one: a failure of the long run is found again in a shorter one.
+        // A shorter schedule is a prefix of a longer one, so a shorter run can reproduce a failure of the long run.
         assert_eq!(schedule(1, 100, &menu())[..20], schedule(1, 20, &menu()));
     }
 
     #[test]
-    fn each_round_has_of_everything() {
+    fn each_round_has_every_kind() {
         for seed in 0..20 {
             let steps = schedule(seed, Kind::ALL.len(), &menu());
             let count = |is_it: fn(&Fault) -> bool| steps.iter().filter(|step| is_it(&step.fault)).count();

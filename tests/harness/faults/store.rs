@@ -1,4 +1,4 @@
-//! The cluster's state as something that can be out of reach for a while.
+//! A state store that a test can make unreachable for a while.
 
 use crate::cluster::StateAt;
 use crate::s3::Server;
@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 const PREFIX: &str = "chaos";
 
 pub enum Store {
-    /// `state` in the test's directory. While it is down there is a file in its place: a directory that is merely away
-    /// would be made anew by whoever needs it.
+    /// `state` in the test's directory. During an outage a file replaces it: a directory that is merely missing would
+    /// be recreated by any process that needs it.
     Directory {
         state: PathBuf,
         other: PathBuf,
@@ -42,7 +42,7 @@ impl Store {
     pub fn settings(&self) -> String {
         match self {
             Store::Directory { .. } => String::new(),
-            // Shorter than an outage may be: checkpoints fail, and do not just take long.
+            // Shorter than an outage can be, so that checkpoints fail rather than just take long.
             Store::S3(server) => server.options() + "SET 'state.store.retry-timeout' = '1 s';\n",
         }
     }
@@ -62,7 +62,7 @@ impl Store {
     }
 }
 
-/// Each gets the other's name, in one step: nobody sees a moment in which one of them is missing.
+/// Swaps two paths atomically, so that neither is ever missing.
 fn swap(a: &Path, b: &Path) {
     let text = |path: &Path| CString::new(path.as_os_str().as_bytes()).expect("no zero byte in a path of ours");
     let (from, to) = (text(a), text(b));

@@ -1,10 +1,10 @@
-//! The clock of one machine that is wrong: a library that is loaded before the C library answers its process when it asks for the
-//! time of day. The C compiler that builds EdgeFlow builds it.
+//! Simulates a wrong clock for one process: a preloaded library intercepts its calls for the time of day. The library
+//! is compiled with the C compiler that builds EdgeFlow.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Builds the library in `directory`. Err: why it cannot be.
+/// Builds the library in `directory`, or returns why that failed.
 pub fn build(directory: &Path) -> Result<PathBuf, String> {
     let (source, library) = (directory.join("clock.c"), directory.join("clock.so"));
     std::fs::write(&source, include_str!("clock.c")).map_err(|e| format!("{}: {e}", source.display()))?;
@@ -16,7 +16,7 @@ pub fn build(directory: &Path) -> Result<PathBuf, String> {
     }
 }
 
-/// What a process is told whose clock is behind.
+/// Environment variables that set a process's clock back by `seconds`.
 pub fn behind(library: &Path, seconds: u64) -> Vec<(String, String)> {
     vec![("LD_PRELOAD".into(), library.display().to_string()), ("CLOCK_BEHIND_S".into(), seconds.to_string())]
 }

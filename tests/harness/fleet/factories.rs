@@ -1,5 +1,6 @@
-//! Factories below a cloud with TLS and a login, as a new user sets them up. Each has a broker of its own, to which its presses
-//! report; its site has joined with a token, and says itself where the broker is, so one text stands for all of them.
+//! Factories connected to a cloud with TLS and a login, set up as a new user would. Each has its own MQTT broker, to
+//! which its presses publish. Each site has joined with a token and configures the broker's address itself, so all run
+//! the same SQL.
 
 use super::Place;
 use crate::ctl::Ctl;
@@ -19,19 +20,19 @@ use std::process::Command;
 use std::time::Instant;
 use tempfile::TempDir;
 
-/// Of each factory, in a second of event time.
+/// Readings per factory and second of event time.
 const READINGS_PER_SECOND: u64 = 10;
 const PRESSES: u64 = 3;
 const WINDOW_S: u64 = 10;
-/// A press that is hotter raises an alarm.
+/// A temperature above this raises an alarm.
 const HOT: u64 = 90;
-/// The watermark is so far behind the newest reading.
+/// Seconds by which the watermark lags the newest reading.
 const DELAY_S: u64 = 2;
-/// What the cloud has and has written: all that a backup of it needs.
+/// The cloud's data and output directories: everything that a backup must contain.
 const CLOUD: [&str; 3] = ["data", "totals", "pictures"];
 
-/// `settings`: more `SET` lines. `options`: more of the table that all factories read. `columns` and `values`: more of the
-/// totals.
+/// The job's SQL. `settings`: extra `SET` lines. `options`: extra options of the table that all factories read.
+/// `columns` and `values`: extra columns of the totals.
 pub fn text(settings: &str, options: &str, columns: &str, values: &str) -> String {
     format!(
         "SET 'execution.checkpointing.interval' = '1 s';
@@ -54,7 +55,7 @@ pub fn text(settings: &str, options: &str, columns: &str, values: &str) -> Strin
     )
 }
 
-/// What a press reports. Its number says when: readings are the same at every run.
+/// One reading of a press. Its timestamp follows from `seq`, so readings are the same in every run.
 struct Reading {
     seq: u64,
     press: String,
@@ -75,12 +76,12 @@ impl Reading {
         timestamp(BASE_MS + 1000 * (second - second % WINDOW_S) as i64)
     }
 
-    /// No two pictures have the same text, so that they take their room on a disk.
+    /// Encodes the reading as JSON. Each picture is different, so that compression cannot save its disk space.
     fn json(&self, picture_bytes: usize) -> Vec<u8> {
         let ts = timestamp(BASE_MS + (1000 / READINGS_PER_SECOND * self.seq) as i64);
         let mut picture = vec![0; picture_bytes];
         SmallRng::seed_from_u64(self.seq).fill_bytes(&mut picture);
-        // From `#` to `[`: none needs a backslash in JSON.
+        // Use the characters `#` to `[`, which need no escaping in JSON.
         let picture: String = picture.iter().map(|byte| char::from(b'#' + byte % 57)).collect();
         let picture = if self.has_picture { format!(r#","picture":"{picture}""#) } else { String::new() };
         let Reading { seq, press, temperature, parts, .. } = self;
@@ -89,7 +90,7 @@ impl Reading {
     }
 }
 
-/// Of one press in one window.
+/// The aggregates of one press in one window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Total {
     n: u64,
@@ -100,30 +101,30 @@ struct Total {
 pub struct Factory {
     pub name: String,
     pub site: Place,
-    /// What its data directory is on, if that can be full. Behind the process that uses it.
+    /// The small disk with the data directory, if any. Declared after the process that uses it, so that it is dropped later.
     pub disk: Option<Disk>,
-    /// To the cloud.
+    /// The proxy on the link to the cloud.
     pub link: Proxy,
     pub broker: Mosquitto,
-    /// Its presses keep what they have to say, as while the broker is away.
+    /// Whether the presses buffer their readings instead of publishing them, as during a broker outage.
     pub is_silent: bool,
-    /// Totals come without it: its site is deleted, or given up.
+    /// Whether totals are emitted without this factory: its site is deleted, or has been offline for too long.
     pub is_gone: bool,
-    /// Each reading has a picture of so many bytes. 0: none has one.
+    /// Size of the picture in each reading; 0 for no pictures.
     pub picture_bytes: usize,
-    /// Up to here its presses have reported.
+    /// The second of event time up to which the presses have published.
     told_s: u64,
     sent: Vec<Reading>,
 }
 
 impl Factory {
-    /// Gives the broker all readings up to this second.
+    /// Publishes all readings up to `until_s` to the broker.
     #[track_caller]
     fn tell(&mut self, until_s: u64) {
         let numbers = READINGS_PER_SECOND * self.told_s..READINGS_PER_SECOND * until_s;
         let readings: Vec<Reading> = numbers.map(|seq| Reading::new(&self.name, seq, self.picture_bytes > 0)).collect();
         let mut session = self.broker.session(&Login::new("presses")).expect("the broker answers");
-        // Pictures take their room here, too.
+        // Publish in chunks: the pictures take up memory here, too.
         for readings in readings.chunks(100) {
             let payloads: Vec<Vec<u8>> = readings.iter().map(|reading| reading.json(self.picture_bytes)).collect();
             session.publish("press/all/reading", &payloads).expect("the broker takes them");
@@ -133,13 +134,13 @@ impl Factory {
         self.told_s = until_s;
     }
 
-    /// Readings in windows that are not over yet at the site: they go with it.
+    /// Number of readings in windows that are still open at the site. They are lost if the site is lost.
     pub fn open(&self) -> u64 {
         let open = first_open(self.told_s);
         self.sent.iter().filter(|reading| reading.window() >= open).count() as u64
     }
 
-    /// Each reading that is too hot has raised one alarm at the site, and no other has.
+    /// Waits until the site has raised exactly one alarm for each reading that is too hot, and no others.
     #[track_caller]
     pub fn await_alarms(&self, what: &str) {
         let hot = self.sent.iter().filter(|reading| reading.temperature > HOT);
@@ -156,7 +157,7 @@ impl Factory {
     }
 }
 
-/// The first window that readings up to this second do not close.
+/// The first window that is still open after the readings up to this second.
 fn first_open(told_s: u64) -> String {
     let watermark_s = told_s.saturating_sub(DELAY_S + 1);
     timestamp(BASE_MS + 1000 * (watermark_s - watermark_s % WINDOW_S) as i64)
@@ -166,17 +167,17 @@ pub struct Factories {
     pub cloud: Place,
     pub all: Vec<Factory>,
     seed: u64,
-    /// Lets sites join.
+    /// The join token for sites.
     token: String,
-    /// Of event time.
+    /// The current event time, in seconds.
     now_s: u64,
     began: Instant,
-    // Behind the processes that use it.
+    // Declared last, so that it is dropped after the processes that use it.
     work: TempDir,
 }
 
 impl Factories {
-    /// The cloud alone.
+    /// Starts the cloud, without factories.
     #[track_caller]
     pub fn start(seed: u64) -> Factories {
         let work = tempfile::tempdir().expect("a temporary directory");
@@ -190,8 +191,8 @@ impl Factories {
         Factories { cloud, all: Vec::new(), seed, token, now_s: 0, began: Instant::now(), work }
     }
 
-    /// One more factory joins. `disk` may put its data directory on a disk of its own. None, and it is said, where the machine
-    /// has no broker.
+    /// Adds a factory. `disk` may mount a small disk for its data directory. If no MQTT broker is installed, reports
+    /// that and returns None.
     #[track_caller]
     pub fn join(&mut self, name: &str, disk: impl FnOnce(&Path) -> Option<Disk>) -> Option<()> {
         let broker = Mosquitto::start("factories", Options { stores_at_end_only: true, ..Options::default() })?;
@@ -218,7 +219,7 @@ impl Factories {
         Some(())
     }
 
-    /// Waits until the job runs at all sites and has subscribed there: a broker keeps nothing for one that it does not know.
+    /// Waits until the job runs and has subscribed at all sites: a broker retains no messages for an unknown client.
     #[track_caller]
     pub fn await_sites(&self, job: &str) {
         let all = self.all.len();
@@ -231,14 +232,14 @@ impl Factories {
         }
     }
 
-    /// So many seconds of event time pass. Those that were silent catch up.
+    /// Advances event time by `seconds`. Factories that were silent publish their backlog.
     #[track_caller]
     pub fn work(&mut self, seconds: u64) {
         self.now_s += seconds;
         self.all.iter_mut().filter(|factory| !factory.is_silent).for_each(|factory| factory.tell(self.now_s));
     }
 
-    /// What the cloud has counted; a window came once.
+    /// The totals that the cloud has emitted. Asserts that no window appears twice.
     #[track_caller]
     fn found(&self, what: &str) -> BTreeMap<(String, String), Total> {
         let mut found = BTreeMap::new();
@@ -251,7 +252,7 @@ impl Factories {
         found
     }
 
-    /// What it has to count: by factory, press and window.
+    /// The totals that the cloud must emit, by factory, press and window.
     fn expected(&self) -> BTreeMap<(&str, String, String), Total> {
         let mut expected: BTreeMap<_, Total> = BTreeMap::new();
         for factory in &self.all {
@@ -265,12 +266,12 @@ impl Factories {
         expected
     }
 
-    /// For whoever reads why the test has failed, or why it takes so long.
+    /// Logs a progress line, to help diagnose a failed or slow test.
     pub fn say(&self, what: &str) {
         println!("{:6.1} s {what}", self.began.elapsed().as_secs_f64());
     }
 
-    /// Waits until the cloud has a total of each window that is over in all factories but those that are gone.
+    /// Waits until the cloud has a total for each window that has closed in all factories, ignoring those that are gone.
     #[track_caller]
     pub fn await_totals(&self, what: &str) {
         let there = self.all.iter().filter(|factory| !factory.is_gone);
@@ -297,7 +298,8 @@ impl Factories {
         self.say(&format!("{what}: all totals are there"));
     }
 
-    /// Readings that are in no total, by factory; only factories that lack some. All totals are of what was sent.
+    /// Number of readings that are in no total, for each factory that has any. Asserts that no total counts rows that
+    /// were not sent.
     #[track_caller]
     pub fn missing(&self, what: &str) -> BTreeMap<String, u64> {
         let (mut found, mut missing) = (self.found(what), BTreeMap::new());
@@ -314,7 +316,7 @@ impl Factories {
         missing
     }
 
-    /// Each picture that was sent is in the cloud, once.
+    /// Waits until the cloud has each sent picture exactly once.
     #[track_caller]
     pub fn await_pictures(&self, what: &str) {
         let sent = self.all.iter().flat_map(|factory| &factory.sent).filter(|reading| reading.has_picture);
@@ -331,7 +333,7 @@ impl Factories {
         assert!(found == expected, "{what}: {} pictures, {} were sent", found.len(), expected.len());
     }
 
-    /// Copies all that the cloud has, as docs/upgrade.md says: while it does not run. It is started again.
+    /// Backs up the cloud as docs/upgrade.md describes: stops it, copies its directories, and restarts it.
     #[track_caller]
     pub fn back_up(&mut self) -> PathBuf {
         self.cloud.kill();
@@ -341,7 +343,7 @@ impl Factories {
         backup
     }
 
-    /// The disk of the cloud is lost, and the copy takes its place.
+    /// Simulates losing the cloud's disk and restoring it from `backup`.
     #[track_caller]
     pub fn restore(&mut self, backup: &Path) {
         self.cloud.kill();
@@ -368,7 +370,7 @@ fn number(row: &Object, name: &str) -> u64 {
     row.get(name).and_then(Value::as_u64).unwrap_or_else(|| panic!("no number `{name}` in {row:?}"))
 }
 
-/// `to` has nothing but what `from` has.
+/// Replaces the contents of `to` with a copy of `from`.
 #[track_caller]
 pub fn put(from: &Path, to: &Path) {
     let _ = std::fs::remove_dir_all(to);

@@ -1,5 +1,5 @@
-//! Faults by a seed over a fleet that runs a job: places that are killed, links, disks and clocks that fail, machines that get an
-//! old disk back, and a text that is replaced. Links and disks stay broken while other faults come.
+//! Injects seeded faults into a fleet that runs a job: killed processes, failing links, disks and clocks, sites
+//! restored from an old disk image, and replaced SQL. Links and disks stay broken while further faults are injected.
 
 use super::image::Image;
 use super::{Fleet, Site, clock};
@@ -17,27 +17,27 @@ use std::fmt::Write;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// Of each site's disk. A third of it stays free while the job has rows on their way.
+/// Size of each site's disk. A third of it stays free while the job has rows in flight.
 const DISK_MEGABYTES: u32 = 128;
 const YEAR_S: u64 = 365 * 86_400;
 
-/// The number is the site's.
+/// A fault to inject into a fleet. Sites are identified by index.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
     KillSite(usize),
     KillCloud,
-    /// The site comes back first.
+    /// Kills the site and the cloud; the site restarts first.
     KillBoth(usize),
     CutLink(usize, Cut),
     FillDisk(usize),
-    /// The site starts again with a clock that is so many seconds behind.
+    /// Restarts the site with its clock set back by this many seconds.
     WrongClock(usize, u64),
     ReplaceText,
     /// The site starts from a copy of its disk that was taken earlier.
     OldImage(usize),
 }
 
-/// `kind`: which of the faults.
+/// Draws a random fault of the kind with index `kind`.
 fn draw(kind: usize, sites: usize, rng: &mut SmallRng) -> Fault {
     let site = rng.random_range(0..sites);
     let cut = match rng.random_range(0..4) {
@@ -60,15 +60,15 @@ fn draw(kind: usize, sites: usize, rng: &mut SmallRng) -> Fault {
 }
 const KINDS: usize = 9;
 
-/// What a run has done.
+/// The faults that a run over a fleet injected, and their effects.
 #[derive(Default)]
 pub struct Report {
     pub log: String,
-    /// Rows that went with a disk, before or after the cloud had them.
+    /// Rows that were lost with a disk, whether or not the cloud had received them.
     pub lost: Vec<Row>,
     /// Rows of slices that were open on an old image. The site sends them again if it had sent them after the image was taken.
     pub repeated: Vec<Row>,
-    /// By kind.
+    /// Number of injected faults by kind.
     pub faults: BTreeMap<String, usize>,
 }
 
@@ -76,19 +76,19 @@ pub struct Faults<'a> {
     fleet: &'a mut Fleet,
     seed: u64,
     rng: SmallRng,
-    /// Gives the job its next text.
+    /// Replaces the job's SQL with the next revision.
     replace: &'a dyn Fn(&Fleet),
-    /// Whether the cloud has all rows that the site was given.
+    /// Returns whether the cloud has all rows that were fed to the site.
     has_all: &'a dyn Fn(&Site) -> bool,
     clock: Option<PathBuf>,
     images: BTreeMap<usize, Image>,
-    /// Links and disks that are broken, until so many faults more have come.
+    /// Broken links and disks, each with the number of further faults after which it is healed.
     lasting: Vec<(Fault, u32)>,
     began: Instant,
     report: Report,
 }
 
-/// A site with a disk that can be full, where the machine allows it.
+/// Adds a site with a small disk that can be filled, if the machine allows mounting one.
 pub fn add_with_disk(fleet: &mut Fleet, name: &str) {
     fleet.add_on(name, |directory| match Disk::new(directory, DISK_MEGABYTES) {
         Ok(disk) => Some(disk),
@@ -99,7 +99,7 @@ pub fn add_with_disk(fleet: &mut Fleet, name: &str) {
     });
 }
 
-/// So many faults, of each kind as many. In the end all is healed and runs.
+/// Injects `count` faults, equally many of each kind. Afterwards all faults are healed and all processes run.
 pub fn run(
     fleet: &mut Fleet,
     seed: u64,
@@ -159,7 +159,7 @@ impl Faults<'_> {
         }
     }
 
-    /// Starts places again that have ended by themselves, as a service manager does. They may do so on a full disk only.
+    /// Restarts processes that have exited, as a service manager does. Only a full disk is an acceptable reason to exit.
     fn supervise(&mut self) {
         assert!(!self.fleet.cloud.has_failed(), "the cloud has ended by itself\n{}", self.report.log);
         for site in 0..self.fleet.sites.len() {
@@ -172,7 +172,7 @@ impl Faults<'_> {
         }
     }
 
-    /// Waits until the site takes calls, unless its disk is full.
+    /// Waits until the site accepts requests, unless its disk is full.
     fn await_ready(&mut self, site: usize) {
         let is_full = |(fault, _): &(Fault, u32)| *fault == Fault::FillDisk(site);
         let limit = Instant::now() + PATIENCE;
@@ -191,7 +191,7 @@ impl Faults<'_> {
                 Fault::CutLink(site, _) => self.site(site).link.heal(),
                 Fault::FillDisk(site) => {
                     self.site(site).disk.as_ref().expect("it was full").free();
-                    // With its disk it may have ended just now.
+                    // The site may have just exited because its disk was full.
                     let is_up = wait::until(PATIENCE, || {
                         let place = &mut self.fleet.sites[site].place;
                         if place.has_failed() {
@@ -261,7 +261,7 @@ impl Faults<'_> {
             }
             Fault::ReplaceText => (self.replace)(self.fleet),
             Fault::OldImage(site) => {
-                // A new machine that comes while the cloud still hears the old one is taken for a clone.
+                // Heal the link first: the cloud rejects a new machine as a clone while it is still connected to the old one.
                 self.heal_site(site);
                 if !self.images.contains_key(&site) {
                     self.take_image(site);
@@ -269,7 +269,7 @@ impl Faults<'_> {
                     self.pass();
                 }
                 self.site(site).place.kill();
-                // Only once: the cloud refuses the same copy later, as a disk that was replaced.
+                // Use each image only once: the cloud would reject the same copy later as a replaced disk.
                 let image = self.images.remove(&site).expect("there is one");
                 let lost = image.put_back(&mut self.fleet.sites[site]);
                 self.say(&format!("  {} rows are gone with the disk", lost.len()));
@@ -279,13 +279,14 @@ impl Faults<'_> {
                 let closed_ms = fed.iter().map(|row| row.ts).max().unwrap_or_default() - 3000 - 2 * WINDOW_MS;
                 self.report.repeated.extend(fed.iter().filter(|row| row.window() >= closed_ms).cloned());
                 self.site(site).place.restart();
-                // For the next time.
+                // Take a new image for the next fault of this kind.
                 self.take_image(site);
             }
         }
     }
 
-    /// Once the cloud has all rows of the site: what the site has still to read it would read again, and send twice.
+    /// Takes a disk image once the cloud has all rows of the site. Input that is unread in the image would be read
+    /// again and sent twice.
     fn take_image(&mut self, site: usize) {
         let all = wait::until(PATIENCE, || (self.has_all)(&self.fleet.sites[site]));
         assert!(all, "rows of site {site} do not come\n{}", self.report.log);

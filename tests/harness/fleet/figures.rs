@@ -1,5 +1,5 @@
-//! What processes hold while they run: memory, open files, and disk below their data directories. Printed as a table, and judged:
-//! what needs more in the last third of a run than ever before would not last a weekend.
+//! Samples the resource usage of processes: memory, open files, and the size of their data directories. Prints it as a
+//! table and detects leaks: usage that is higher in the last third of a run than ever before.
 
 use super::Place;
 use crate::disk::FILL;
@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 const MIB: u64 = 1 << 20;
-/// Lines of the table.
+/// Number of rows in the printed table.
 const LINES: usize = 30;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// None: the process does not run.
+    /// Samples the process; None if it is not running.
     pub fn of(place: &Place) -> Option<Sample> {
         let process = place.process.as_ref()?;
         let files = std::fs::read_dir(format!("/proc/{}/fd", process.pid())).ok()?.count() as u64;
@@ -29,7 +29,8 @@ impl Sample {
     }
 }
 
-/// Blocks of all files below, but what a test has filled the disk with. What goes away meanwhile counts as gone.
+/// Disk usage of all files under `directory`, except the file with which a test fills the disk. Files deleted meanwhile
+/// count as 0.
 fn disk_bytes(directory: &Path) -> u64 {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let entries = entries.filter(|entry| entry.file_name() != FILL);
@@ -41,7 +42,7 @@ fn disk_bytes(directory: &Path) -> u64 {
     entries.map(|entry| bytes(&entry.path())).sum()
 }
 
-/// Samples of the processes with these names.
+/// Resource usage samples of named processes over time.
 pub struct Figures {
     names: Vec<String>,
     samples: Vec<(Duration, Vec<Option<Sample>>)>,
@@ -76,7 +77,7 @@ impl Figures {
         text + "\n"
     }
 
-    /// What has grown, one a line.
+    /// Describes each resource whose usage has grown, one per line.
     pub fn growth(&self) -> String {
         let mut text = String::new();
         for (process, name) in self.names.iter().enumerate() {
@@ -98,8 +99,8 @@ impl Figures {
     }
 }
 
-/// The most before the last third and the most in it, if that is more than a twentieth and `slack` higher. Medians would not do:
-/// a process that is new needs less for a while.
+/// The maximum before the last third and the maximum within it, if the latter is more than 5 % plus `slack` higher.
+/// Medians would mislead: a new process uses less for a while.
 fn grown(values: &[u64], slack: u64) -> Option<(u64, u64)> {
     let (before, after) = values.split_at(values.len() - values.len() / 3);
     let most = |values: &[u64]| values.iter().copied().max().unwrap_or_default();
@@ -112,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leak_is_seen_and_a_pool_that_fills_or_a_log_that_is_cut_now_and_then_is_none() {
+    fn leak_is_detected_but_filling_pool_and_truncated_log_are_not() {
         let pool = |n: u64| 100 * MIB - 80 * MIB / (n + 1);
         let log = |n: u64| n % 17 * MIB;
         let leak = |n: u64| 50 * MIB + n * MIB / 4;
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn table_names_processes_and_growth_says_of_which() {
+    fn table_and_growth_name_the_processes() {
         let mut figures = Figures::new(vec!["cloud".into(), "plant-oslo".into()]);
         for n in 0..30 {
             let cloud = Sample { memory_bytes: 50 * MIB, files: 40 + 2 * n, disk_bytes: MIB };

@@ -1,4 +1,4 @@
-//! Jobs over a fleet, and what tests wait for.
+//! SQL of jobs that run on a fleet, and functions that wait for their results.
 
 use super::{Fleet, Place};
 use crate::Run;
@@ -10,10 +10,10 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// For tables that are followed; `efctl run` reads them to their end.
+/// Table option that monitors the input directory. Without it, `efctl run` reads the input to its end.
 pub const FOLLOW: &str = "'source.monitor-interval' = '100 ms',";
 
-/// `options`: more of the table that sites read.
+/// DDL of the table that sites read, with extra `options`.
 pub fn input(options: &str) -> String {
     format!(
         "SET 'execution.checkpointing.interval' = '200 ms';
@@ -23,7 +23,7 @@ pub fn input(options: &str) -> String {
     )
 }
 
-/// Keeps a part of all rows, and sums them up by device.
+/// SQL that stores a subset of the rows, and sums the rows by device.
 pub fn totals(options: &str) -> String {
     input(options)
         + "CREATE TABLE kept (source STRING, `partition` INT, seq INT, k STRING)
@@ -36,7 +36,7 @@ pub fn totals(options: &str) -> String {
              GROUP BY k, window_start, window_end;"
 }
 
-/// Alerts stay at the site, and all rows go up.
+/// SQL that writes alerts at the site and sends all rows to the cloud.
 pub fn alerts(options: &str) -> String {
     input(&format!("{options} 'site.key' = 'source',"))
         + "CREATE TABLE alerts (source STRING, k STRING, window_start TIMESTAMP(3), highest BIGINT)
@@ -55,7 +55,7 @@ pub fn sorted(path: &Path) -> Vec<String> {
     lines
 }
 
-/// The first lines that one side has and the other lacks, or has more often.
+/// Panics with the first lines that are missing from one side or occur more often in it.
 #[track_caller]
 pub fn assert_same(what: &str, found: &[String], expected: &[String]) {
     let times = |lines: &[String], line: &String| lines.iter().filter(|other| *other == line).count();
@@ -68,7 +68,7 @@ pub fn assert_same(what: &str, found: &[String], expected: &[String]) {
     }
 }
 
-/// Waits until so many rows can be seen.
+/// Waits until `rows` rows are visible.
 #[track_caller]
 pub fn await_rows(what: &str, path: &Path, rows: usize) {
     let mut seen = 0;
@@ -79,7 +79,7 @@ pub fn await_rows(what: &str, path: &Path, rows: usize) {
     assert!(all, "{what}: {seen} of {rows} rows are in {}", path.display());
 }
 
-/// How `efctl get sites` shows one of them.
+/// The site's row in `efctl get sites`.
 pub fn listed(cloud: &Place, site: &str) -> Option<Value> {
     cloud.ctl.try_json(&["get", "sites", site])
 }
@@ -94,7 +94,7 @@ pub fn await_site(cloud: &Place, site: &str, what: &str, is_it: impl Fn(&Value) 
     assert!(came, "{site}: {what} did not come, it was last {last:#?}");
 }
 
-/// Waits until so many sites run their part of the job.
+/// Waits until `sites` sites run their part of the job.
 #[track_caller]
 pub fn await_sites(fleet: &Fleet, job: &str, sites: u64) {
     fleet.cloud.ctl.wait_job(job, &format!("{sites} sites"), PATIENCE, |row| {
@@ -102,7 +102,8 @@ pub fn await_sites(fleet: &Fleet, job: &str, sites: u64) {
     });
 }
 
-/// Submits a job, and waits until the cloud has met each site: rows of one that it does not know yet are late.
+/// Submits a job and waits until each site has connected to the cloud: rows of a site that the cloud does not know yet
+/// would be late.
 #[track_caller]
 pub fn submit(fleet: &mut Fleet, sql: &str) -> String {
     let job = fleet.cloud.ctl.submit("fleet", sql, &[]);
@@ -118,14 +119,14 @@ pub fn submit(fleet: &mut Fleet, sql: &str) -> String {
     job
 }
 
-/// Whether the cloud has closed a window that begins this long after the first rows.
+/// Whether the cloud has closed a window that starts `from_ms` after the first rows.
 pub fn has_closed(fleet: &Fleet, from_ms: i64) -> bool {
     let from = timestamp(BASE_MS + from_ms);
     let sums = objects(&directory(&fleet.cloud.ctl.directory().join("sums")));
     sums.iter().any(|row| row["window_start"].as_str().is_some_and(|start| start >= from.as_str()))
 }
 
-/// All rows that the cloud keeps are there, once.
+/// Waits until the cloud has stored each expected row exactly once.
 #[track_caller]
 pub fn await_kept(what: &str, fleet: &Fleet) {
     let kept = fleet.cloud.ctl.directory().join("kept");

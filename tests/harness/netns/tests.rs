@@ -1,4 +1,4 @@
-//! What is cut is cut, what is healed is healed, and nothing is left behind.
+//! Tests that cutting and healing links works, and that no namespace is left behind.
 
 use super::*;
 use crate::missing::missing;
@@ -8,10 +8,10 @@ use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
-/// Two lost packets of a connection attempt are sent again after one second, and after three.
+/// Timeout for a connection that must fail. A lost SYN is retransmitted after one second, and again after three.
 const NEVER: Duration = Duration::from_millis(700);
 
-/// Two hosts; None: this machine has none.
+/// A network of two hosts; None if this machine cannot create namespaces.
 fn two(what: &str) -> Option<Net> {
     Net::new(2).map_err(|lack| missing(what, &lack)).ok()
 }
@@ -67,7 +67,7 @@ fn loss_takes_its_share_of_the_packets() {
     b.set_read_timeout(Some(Duration::from_millis(50))).expect("not zero");
     let mut arrived = 0;
     for _ in 0..PACKETS / 100 {
-        // Few at a time: a full socket would lose some as well.
+        // Send few packets at a time: a full socket buffer would drop some too.
         for _ in 0..100 {
             a.send_to(b"x", (address(1), 7073)).expect("sending is local");
         }
@@ -110,7 +110,7 @@ fn nothing_is_left_after_a_drop_or_a_killed_run() {
     assert_eq!(ours(), 3, "two hosts and the switch");
     drop(net);
     assert_eq!(ours(), 0);
-    // As of a run that was killed: its pid is nobody's.
+    // Simulate the leftovers of a killed run: no process has this pid any more.
     let mut gone = Command::new("true").spawn().expect("it starts");
     gone.wait().expect("it ends");
     let left = format!("{PREFIX}{}-0-switch", gone.id());
@@ -120,7 +120,7 @@ fn nothing_is_left_after_a_drop_or_a_killed_run() {
 }
 
 #[test]
-fn names_tell_whose_they_are() {
+fn namespace_names_contain_the_owner_pid() {
     assert_eq!(owner("ef-test-4711-0-switch"), Some(4711));
     assert_eq!((owner("ef-test-x-0"), owner("other-4711-0")), (None, None));
 }

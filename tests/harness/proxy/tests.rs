@@ -1,4 +1,4 @@
-//! Each kind of fault shows at the sockets as it would on a network.
+//! Each kind of fault has the same effect on the sockets as on a real network.
 
 use super::*;
 use crate::wait;
@@ -8,10 +8,10 @@ use std::net::TcpStream as StdStream;
 use std::thread::JoinHandle;
 
 const SOON: Duration = Duration::from_secs(10);
-/// Long enough to see that nothing comes.
+/// Long enough to conclude that nothing arrives.
 const A_WHILE: Duration = Duration::from_millis(200);
 
-/// A proxy with one connection through it. What is not bound when it is taken apart is dropped, and the link with it.
+/// A proxy with one connection through it. When destructuring, bind every field: dropping one closes the link.
 struct Pair {
     proxy: Proxy,
     client: StdStream,
@@ -46,7 +46,7 @@ fn nothing_comes(socket: &mut StdStream) {
     socket.set_read_timeout(Some(SOON)).expect("not zero");
 }
 
-/// Dials and is reset; the reset may come before the call has returned.
+/// Whether a new connection is reset. The reset may arrive before `connect` returns.
 fn is_reset(proxy: &Proxy) -> bool {
     let read = StdStream::connect(proxy.address()).and_then(|mut socket| {
         socket.set_read_timeout(Some(SOON))?;
@@ -55,7 +55,7 @@ fn is_reset(proxy: &Proxy) -> bool {
     read.is_err_and(|error| error.kind() == ErrorKind::ConnectionReset)
 }
 
-/// Sends so much that it cannot all be held on the way.
+/// Sends on another thread, because the bytes may not all fit into the buffers.
 fn send(socket: &StdStream, bytes: Vec<u8>) -> JoinHandle<()> {
     let mut socket = socket.try_clone().expect("a descriptor more");
     std::thread::spawn(move || socket.write_all(&bytes).expect("it is read at the other end"))
@@ -74,7 +74,7 @@ fn bytes_and_their_end_get_through_both_ways() {
     sending.into_iter().for_each(|thread| thread.join().expect("sent"));
     client.shutdown(std::net::Shutdown::Write).expect("open");
     assert_eq!(server.read(&mut [0]).expect("the end"), 0);
-    // The other direction is still there.
+    // The other direction is still open.
     server.write_all(b"after").expect("open");
     assert_eq!(receive(&mut client, 5), b"after");
     assert_eq!(proxy.bytes(), 2 * sent.len() as u64 + 5);
@@ -93,7 +93,7 @@ fn delay_counts_per_piece_and_not_per_byte() {
     sending.join().expect("sent");
     let took = began.elapsed();
     assert!(took >= Duration::from_millis(1500), "{took:?}");
-    // All pieces are on their way at once: far less than a delay for each of the dozen.
+    // All chunks are in flight at once, so the total is far less than a dozen delays.
     assert!(took < Duration::from_secs(10), "{took:?}");
     let began = Instant::now();
     server.write_all(b"back").expect("open");
@@ -150,7 +150,7 @@ fn end_of_one_side_is_hidden_while_the_link_is_silent() {
 }
 
 #[test]
-fn stalled_sender_has_to_wait_and_goes_on_where_it_was() {
+fn stalled_sender_blocks_and_then_resumes() {
     let Pair { proxy, client, mut server, .. } = pair(|proxy| proxy.stall());
     let sent = pattern(16 << 20);
     let sending = send(&client, sent.clone());

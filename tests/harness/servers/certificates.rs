@@ -1,4 +1,4 @@
-//! Certificates that are made for one test: an authority that nobody else trusts, a server of this machine, a client.
+//! Certificates generated for one test: a private certificate authority, a local server, and a client.
 
 use super::programs;
 use anyhow::{Context, Result, ensure};
@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
-/// Files in PEM, removed with the value. Keys are PKCS #8.
+/// Temporary PEM files, deleted on drop. Keys are PKCS #8.
 pub struct Certificates {
     folder: TempDir,
 }
 
-/// The machine's own file of defaults would add extensions of its own.
+/// A minimal OpenSSL configuration: the system's default would add extensions of its own.
 const DEFAULTS: &str = "[req]\ndistinguished_name = name\n[name]\n";
 
 impl Certificates {
-    /// Where there is no `openssl`: the line that says so.
+    /// Returns a message if `openssl` is not installed.
     pub fn lack() -> Option<String> {
         programs::find("openssl", "openssl").err()
     }
@@ -27,7 +27,7 @@ impl Certificates {
         let names = "subjectAltName=IP:127.0.0.1,DNS:localhost";
         made.certificate("server", &[names, "extendedKeyUsage=serverAuth,clientAuth"], true)?;
         made.certificate("client", &["subjectAltName=DNS:client", "extendedKeyUsage=clientAuth"], true)?;
-        // Kafka wants both in one file.
+        // Kafka needs key and certificate in one file.
         let both = [made.server_key(), made.server()].map(std::fs::read_to_string);
         std::fs::write(made.server_key_and_certificate(), both.into_iter().collect::<std::io::Result<String>>()?)?;
         Ok(made)
@@ -37,7 +37,7 @@ impl Certificates {
         self.file("ca.crt")
     }
 
-    /// For 127.0.0.1 and localhost.
+    /// The server's certificate, valid for 127.0.0.1 and localhost.
     pub fn server(&self) -> PathBuf {
         self.file("server.crt")
     }

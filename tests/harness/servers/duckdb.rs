@@ -1,4 +1,4 @@
-//! DuckDB, which says what a query over a few rows comes to.
+//! DuckDB, as the reference for the results of queries over small tables.
 
 use super::programs;
 use std::io::Write;
@@ -10,7 +10,7 @@ pub struct DuckDb {
 }
 
 impl DuckDb {
-    /// That of `deploy/setup.sh`, or one that was installed otherwise.
+    /// Finds the DuckDB that `deploy/setup.sh` installed, or any other installation.
     pub fn find() -> Option<DuckDb> {
         let cache =
             std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cache/edgeflow/duckdb/duckdb_cli/duckdb"));
@@ -18,7 +18,7 @@ impl DuckDb {
         Some(DuckDb { program })
     }
 
-    /// The rows of all queries, a JSON object in each line.
+    /// Runs the queries and returns their rows, one JSON object per line.
     pub fn run(&self, sql: &str) -> Result<String, String> {
         let mut command = Command::new(&self.program);
         command.args(["-jsonlines", "-batch", "-bail", "-no-init"]);

@@ -1,4 +1,4 @@
-//! Flink's own clients of its REST routes: the dashboard and the command line. They are fetched for the tests, and never shipped.
+//! Flink's own REST clients: the dashboard and the command line. They are downloaded for the tests, and never shipped.
 
 use super::{maven, programs};
 use crate::missing::missing;
@@ -15,7 +15,7 @@ pub struct FlinkClients {
 }
 
 impl FlinkClients {
-    /// None, and `what` is said not to have run, where the machine lacks Java.
+    /// Finds the clients. If Java is missing, reports the test `what` as skipped and returns None.
     #[track_caller]
     pub fn find(what: &str) -> Option<FlinkClients> {
         let found = || {
@@ -28,7 +28,7 @@ impl FlinkClients {
         found().map_err(|lack| missing(what, &lack)).ok()
     }
 
-    /// Unpacks the dashboard's files below `directory`, and returns their folder.
+    /// Unpacks the dashboard's files into `directory`, and returns their folder.
     pub fn dashboard(&self, directory: &Path) -> PathBuf {
         let mut unpack = Command::new(&self.jar);
         unpack.arg("xf").arg(self.jars.join("flink-runtime-web-2.3.0.jar")).arg("web").current_dir(directory);
@@ -36,7 +36,7 @@ impl FlinkClients {
         directory.join("web")
     }
 
-    /// `flink ACTION -m ADDRESS ARGS…`, which must succeed; what it has printed.
+    /// Runs `flink ACTION -m ADDRESS ARGS…`, which must succeed, and returns its output.
     #[track_caller]
     pub fn command(&self, directory: &Path, address: &str, action: &str, args: &[&str]) -> String {
         std::fs::write(directory.join("config.yaml"), "rest.retry.max-attempts: 1\n")

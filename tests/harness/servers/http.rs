@@ -1,4 +1,4 @@
-//! A web service that answers as a test says, and remembers what came.
+//! A mock HTTP server that responds as a test specifies, and records the requests.
 
 use crate::web::ask;
 use rand::rngs::SmallRng;
@@ -8,20 +8,20 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// A request, and how it was answered.
+/// A received request, and the status of its response.
 #[derive(Debug)]
 pub struct Request {
-    /// The path with its query, as it came.
+    /// The path and query string, as received.
     pub target: String,
-    /// By name in small letters.
+    /// Headers by lower-case name.
     headers: BTreeMap<String, String>,
     pub body: String,
-    /// None: the service hung up.
+    /// None: the server closed the connection without a response.
     pub status: Option<u16>,
 }
 
 impl Request {
-    /// `name` in small letters. Empty if it did not come.
+    /// The value of the header with the lower-case `name`; empty if it is absent.
     pub fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", String::as_str)
     }
@@ -51,18 +51,18 @@ impl Answer {
     }
 }
 
-/// As [`Http::start`] is given it.
+/// The request handler that is passed to [`Http::start`].
 type Service = dyn Fn(&[Request], &Request) -> Option<Answer> + Send + Sync;
 
-/// It serves until the tests end.
+/// A mock HTTP server that runs until the tests end.
 pub struct Http {
     address: SocketAddr,
     requests: Arc<Mutex<Vec<Request>>>,
 }
 
 impl Http {
-    /// `answer` is asked for one request at a time, with all that came before and with this one, which has no status
-    /// yet. Where it returns None the service hangs up.
+    /// Starts the server. `answer` is called for one request at a time, with all earlier requests and the current one,
+    /// which has no status yet. If it returns None, the server closes the connection.
     pub fn start(answer: impl Fn(&[Request], &Request) -> Option<Answer> + Send + Sync + 'static) -> Http {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let address = listener.local_addr().expect("it is bound");
@@ -79,8 +79,8 @@ impl Http {
         http
     }
 
-    /// In front of a real server, whose answers come by the chance of `seed`: a third of the requests is refused, or has its
-    /// answer cut off. `partly` answers some of the others itself, with what is left of the request.
+    /// Starts a flaky proxy for a real server: a third of the requests, chosen by `seed`, are rejected or have their
+    /// response cut off. `partly` may handle some of the others itself, forwarding only part of the request.
     pub fn unreliable(
         server: String,
         seed: u64,
@@ -106,18 +106,18 @@ impl Http {
         self.address
     }
 
-    /// Without a slash at its end.
+    /// The server's URL, without a trailing slash.
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
     }
 
-    /// All that came, in order. Nothing is answered while the caller holds them.
+    /// All requests so far, in order. The server does not respond while the caller holds the guard.
     pub fn requests(&self) -> MutexGuard<'_, Vec<Request>> {
         self.requests.lock().expect("no answer panicked")
     }
 }
 
-/// What comes on one connection.
+/// Serves the requests of one connection.
 fn serve(mut socket: BufReader<TcpStream>, requests: &Mutex<Vec<Request>>, service: &Service) {
     while let Some(mut request) = take(&mut socket) {
         let answer = {
@@ -134,7 +134,7 @@ fn serve(mut socket: BufReader<TcpStream>, requests: &Mutex<Vec<Request>>, servi
     }
 }
 
-/// The next request; None when the client has hung up.
+/// Reads the next request; None when the client has disconnected.
 fn take(socket: &mut BufReader<TcpStream>) -> Option<Request> {
     let target = line(socket)?.split(' ').nth(1)?.to_string();
     let mut headers = BTreeMap::new();
@@ -147,7 +147,7 @@ fn take(socket: &mut BufReader<TcpStream>) -> Option<Request> {
     Some(Request { target, headers, body: String::from_utf8(body).ok()?, status: None })
 }
 
-/// Without its end.
+/// Reads a line without its terminator.
 fn line(socket: &mut BufReader<TcpStream>) -> Option<String> {
     let mut line = String::new();
     let read = socket.read_line(&mut line).ok()?;

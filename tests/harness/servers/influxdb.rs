@@ -15,19 +15,19 @@ pub struct InfluxDb {
 }
 
 impl InfluxDb {
-    /// None, and `what` is said not to have run, where the machine has none.
+    /// Starts the server. If it is not installed, reports the test `what` as skipped and returns None.
     #[track_caller]
     pub fn start(what: &str) -> Option<InfluxDb> {
         let program = programs::find("influxd", "influxdb").map_err(|lack| missing(what, &lack)).ok()?;
         Some(InfluxDb { server: Server::start(Daemon { program }).unwrap_or_else(|e| panic!("{e:#}")) })
     }
 
-    /// `127.0.0.1:8086`
+    /// The server's address, such as `127.0.0.1:8086`.
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.server.port(0))
     }
 
-    /// The rows of a statement in InfluxQL. Each begins with its time.
+    /// Runs an InfluxQL statement and returns its rows. Each row begins with its time.
     pub fn query(&self, statement: &str) -> Result<Vec<Vec<Value>>> {
         query(&self.address(), statement)
     }
@@ -51,7 +51,7 @@ impl Program for Daemon {
     const PORTS: usize = 2;
 
     fn prepare(&self, home: &Path, ports: &[u16]) -> Result<()> {
-        // Debian's build and the makers' have different options that turn usage reports off.
+        // The Debian and upstream builds have different options to turn off usage reports.
         let configuration = format!(
             "reporting-enabled = false\nreporting-disabled = true\nbind-address = '127.0.0.1:{}'\n\
              [meta]\ndir = 'meta'\n\

@@ -1,6 +1,6 @@
-//! A real Apache Kafka: one node that is broker and controller, with transactions. [`Kafka::shared`] is for all tests
-//! that leave it as it is; a test that breaks its broker starts one of its own. Where the machine cannot run one, a
-//! test says so and passes, but not in CI. `EDGEFLOW_TEST_KAFKA=host:port` names a broker to use as the shared one.
+//! A real Apache Kafka: one node that is broker and controller, with transactions. Tests that do not disturb the broker
+//! use [`Kafka::shared`]; a test that injects faults starts its own. If the machine cannot run Kafka, a test reports
+//! that and passes, except in CI. `EDGEFLOW_TEST_KAFKA=host:port` names an external broker to use as the shared one.
 
 mod acl;
 mod admin;
@@ -29,28 +29,28 @@ use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// The same for all, so that a client that meets another broker on a port it knew does not take it for a stranger.
+/// All test brokers have this cluster id, so that a client that finds a new broker on a known port does not reject it.
 const CLUSTER: &str = "RWRnZUZsb3dUZXN0cy4wMQ";
-/// In which package it lies depends on the version.
+/// Class names of the storage tool; its package depends on the Kafka version.
 const STORAGE_TOOLS: [&str; 2] = ["kafka.tools.StorageTool", "org.apache.kafka.tools.StorageTool"];
 
 static SHARED: OnceLock<Result<Kafka, String>> = OnceLock::new();
 
 pub struct Kafka {
     client: Client,
-    /// None: somebody else's.
+    /// None for an external broker.
     server: Option<Server<Broker>>,
 }
 
 impl Kafka {
-    /// One for all tests of this process, started by the first that asks. None, and `what` is said not to have run,
-    /// where there is none.
+    /// The broker shared by all tests of this process, started on first use. If Kafka is not available, reports the
+    /// test `what` as skipped and returns None.
     #[track_caller]
     pub fn shared(what: &str) -> Option<&'static Kafka> {
         let shared = SHARED.get_or_init(|| match std::env::var("EDGEFLOW_TEST_KAFKA") {
             Ok(bootstrap) => Ok(Kafka { client: Client::new(&bootstrap), server: None }),
             Err(_) => Kafka::new(Options::default()).inspect(|_| {
-                // Nothing drops a static.
+                // Statics are never dropped, so stop the broker at exit.
                 // SAFETY: the function takes no argument, returns nothing and does not unwind.
                 unsafe { libc::atexit(end_shared) };
             }),
@@ -58,7 +58,7 @@ impl Kafka {
         shared.as_ref().map_err(|lack| missing(what, lack)).ok()
     }
 
-    /// One of the caller's own, which it may break. None as for [`Kafka::shared`].
+    /// Starts a private broker, which the caller may disturb. Returns None as [`Kafka::shared`] does.
     #[track_caller]
     pub fn start(what: &str, options: Options) -> Option<Kafka> {
         if std::env::var_os("EDGEFLOW_TEST_KAFKA").is_some() {
@@ -71,7 +71,7 @@ impl Kafka {
         Kafka::new(options).map_err(|lack| missing(what, &lack)).ok()
     }
 
-    /// Panics if a broker does not start though all is there.
+    /// Returns an error if a prerequisite is missing, and panics if the broker fails to start for another reason.
     fn new(options: Options) -> Result<Kafka, String> {
         let installation = jars::installation()?;
         let certificates = match (options.tls, Certificates::lack()) {
@@ -90,32 +90,32 @@ impl Kafka {
         Ok(Kafka { client, server: Some(server) })
     }
 
-    /// What a job has as `properties.bootstrap.servers`.
+    /// The value for a table's `properties.bootstrap.servers`.
     pub fn bootstrap(&self) -> &str {
         self.client.bootstrap()
     }
 
-    /// As the one who may do everything.
+    /// A client with admin rights.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// The authority whose certificate the broker shows, if it has TLS.
+    /// The broker's certificates and their authority, if it uses TLS.
     pub fn certificates(&self) -> Option<&Certificates> {
         self.server.as_ref().and_then(|server| server.program().certificates.as_ref())
     }
 
-    /// kill -9.
+    /// Kills the broker with SIGKILL.
     pub fn kill(&mut self) {
         self.own_mut().kill();
     }
 
-    /// SIGTERM: it hands over what it holds and ends.
+    /// Shuts the broker down gracefully with SIGTERM.
     pub fn stop(&mut self) -> Result<()> {
         self.own_mut().stop()
     }
 
-    /// On the same port with the same data. Returns when it answers.
+    /// Restarts the broker with the same port and data, and waits until it responds.
     pub fn start_again(&mut self) -> Result<()> {
         self.own_mut().start_again()
     }
@@ -128,7 +128,7 @@ impl Kafka {
         self.own().thaw();
     }
 
-    /// So much may all producers with one client id write in a second.
+    /// Sets the produce quota in bytes per second, shared by all producers with the same client id.
     pub fn limit_writes(&self, bytes_a_second: u64) -> Result<()> {
         let server = self.own();
         let mut command = server.program().java(server.home());
@@ -157,7 +157,7 @@ impl Kafka {
     }
 }
 
-/// A name for a topic, a group or a transactional id that no other test has, nor an earlier run on the same broker.
+/// A name for a topic, a group or a transactional id that no other test or earlier run on the same broker has used.
 pub fn unique(name: &str) -> String {
     format!("{name}-{:08x}", rand::rng().random::<u32>())
 }
@@ -179,7 +179,7 @@ impl Broker {
         self.options.client(&format!("127.0.0.1:{port}"), self.certificates.as_ref())
     }
 
-    /// What starts and fits fast, and takes 250 MB; what the test wants instead stands last and wins.
+    /// A `java` command tuned for fast startup and 250 MB of memory. The test's own options come last and take precedence.
     fn java(&self, home: &Path) -> Command {
         let mut command = maven::small(&self.installation.java, 384);
         command.args(["-Dorg.slf4j.simpleLogger.logFile=System.out", "-Dorg.slf4j.simpleLogger.showDateTime=true"]);
@@ -223,7 +223,7 @@ impl Program for Broker {
     }
 
     fn ready(&self, _: &Process, ports: &[u16]) -> bool {
-        // It listens long before it answers; until it listens a client would only make it noisy.
+        // The broker listens long before it responds. Probe the port first: until it listens, a client would only log errors.
         TcpStream::connect(("127.0.0.1", ports[0])).is_ok() && self.client(ports[0]).answers(Duration::from_secs(3))
     }
 }

@@ -1,5 +1,5 @@
-//! One thread that lives as long as the tests and starts the servers: the kernel ends a child with the thread that
-//! started it, and a server that tests share must outlive the test that wanted it first.
+//! A thread that lives as long as the tests and spawns the servers: the kernel kills a child when the thread that
+//! spawned it exits, and a shared server must outlive the test that first needed it.
 
 use crate::process::Process;
 use anyhow::Result;
@@ -14,7 +14,7 @@ static KEEPER: OnceLock<SyncSender<Job>> = OnceLock::new();
 
 /// [`Process::start`], with a child that ends with this process and not with the calling thread.
 pub fn start(name: &'static str, command: Command, logs: PathBuf) -> Result<Process> {
-    // A start takes milliseconds: whoever comes meanwhile waits for its turn.
+    // Spawning takes milliseconds, so concurrent callers simply wait their turn.
     let keeper = KEEPER.get_or_init(|| {
         let (jobs, todo) = sync_channel::<Job>(0);
         let run = move || todo.into_iter().for_each(|job| job());

@@ -1,5 +1,5 @@
-//! Java, and servers' jars from Maven Central, in a folder of the build's own. A folder appears whole or not at all, so that
-//! two processes may want it at once; its name holds the digest of what was asked for.
+//! Finds Java, and downloads servers' jars from Maven Central into the build directory. A folder of jars is created
+//! atomically, so two processes may request it at once; its name contains the digest of the POM.
 
 use super::programs;
 use anyhow::{Context, Result};
@@ -13,7 +13,7 @@ pub fn java() -> Result<PathBuf, String> {
     }
 }
 
-/// What starts fast and takes little memory.
+/// A `java` command tuned for fast startup and low memory use.
 pub fn small(java: &Path, heap_mb: u32) -> Command {
     let mut command = Command::new(java);
     command.args(["-Xms64m", &format!("-Xmx{heap_mb}m"), "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]);
@@ -21,10 +21,10 @@ pub fn small(java: &Path, heap_mb: u32) -> Command {
     command
 }
 
-/// The folder with a server's jars. `pom`: what is asked for. Else a line that says what is lacking and how to get it.
+/// The folder with the jars that `pom` lists. The error names the missing prerequisite and how to get it.
 pub fn jars(name: &str, pom: &str) -> Result<PathBuf, String> {
     let program = std::env::current_exe().expect("a running program has a path");
-    // target/<profile>/deps/<test>, or target/<profile>/<bench>.
+    // The executable is target/<profile>/deps/<test>, or target/<profile>/<bench>.
     let is_profile = |folder: &&Path| folder.join("deps").is_dir();
     let profile = program.ancestors().skip(1).find(is_profile);
     let target = profile.and_then(Path::parent).ok_or("it is not in a target directory of Cargo's")?;
@@ -41,7 +41,7 @@ pub fn jars(name: &str, pom: &str) -> Result<PathBuf, String> {
 fn fetch(maven: &Path, pom: &str, jars: &Path) -> Result<()> {
     let parent = jars.parent().expect("it is below the target directory");
     std::fs::create_dir_all(parent)?;
-    // On the same file system, so that a rename makes it whole.
+    // Download on the same file system, so that the final rename is atomic.
     let folder = tempfile::Builder::new().prefix(".fetching-").tempdir_in(parent)?;
     std::fs::write(folder.path().join("pom.xml"), pom)?;
     let lib = folder.path().join("lib");
@@ -51,13 +51,13 @@ fn fetch(maven: &Path, pom: &str, jars: &Path) -> Result<()> {
     crate::process::dies_with_us(&mut command);
     let done = command.output().context("mvn does not start")?;
     if !done.status.success() {
-        // It tells its errors on standard output, the cause first.
+        // Maven prints errors on standard output, the cause first.
         let said = String::from_utf8_lossy(&done.stdout);
         let line = said.lines().find(|line| line.contains("[ERROR]")).unwrap_or("it does not say why");
         anyhow::bail!("{line}");
     }
     match std::fs::rename(&lib, jars) {
-        // Another process was first.
+        // Another process has created the folder first.
         Err(_) if jars.is_dir() => Ok(()),
         result => result.with_context(|| format!("cannot rename to {}", jars.display())),
     }

@@ -1,6 +1,6 @@
-//! A real Mosquitto. It keeps sessions and their messages in a file, and writes it after each change, but a moment
-//! after it has acknowledged the message; so a test that kills it asks first whether it [`Mosquitto::has_stored`] what
-//! must survive, or stops it, which loses nothing.
+//! A real Mosquitto broker. It persists sessions and their messages in a file after each change, but only shortly after
+//! it has acknowledged the message. So before killing it, a test checks with [`Mosquitto::has_stored`] that the
+//! messages that must survive are in the file; stopping it gracefully loses nothing.
 
 mod client;
 mod listener;
@@ -19,18 +19,18 @@ use std::process::{Command, Stdio};
 
 const STORE: &str = "mosquitto.db";
 
-/// Nothing set: anybody may come, without TLS; what is not delivered is kept in a file, however much it is.
+/// Options of a test broker. The default allows anonymous clients, has no TLS, and persists undelivered messages without limit.
 #[derive(Default)]
 pub struct Options {
-    /// Only they may come.
+    /// User names and passwords. If there are any, only these users may connect.
     pub users: Vec<(&'static str, &'static str)>,
-    /// Of a second port, [`Mosquitto::tls_port`].
+    /// The TLS mode of a second port, [`Mosquitto::tls_port`].
     pub tls: Tls,
-    /// The file is written when it is stopped, and not before: for many messages per second.
+    /// Whether to write the persistence file only at shutdown, for high message rates.
     pub stores_at_end_only: bool,
-    /// Its own limits of messages that are under way and that wait for a client: it drops what is beyond them.
+    /// Whether to keep Mosquitto's default limits on in-flight and queued messages, beyond which it drops messages.
     pub drops: bool,
-    /// More lines of its configuration.
+    /// Extra lines for `mosquitto.conf`.
     pub lines: Vec<String>,
 }
 
@@ -38,9 +38,9 @@ pub struct Options {
 pub enum Tls {
     #[default]
     No,
-    /// The client looks at the server's certificate.
+    /// The client verifies the server's certificate.
     OfServer,
-    /// The server looks at the client's, too.
+    /// Mutual TLS: the server also verifies the client's certificate.
     OfBoth,
 }
 
@@ -49,7 +49,7 @@ pub struct Mosquitto {
 }
 
 impl Mosquitto {
-    /// None, and `what` is said not to have run, where the machine has none.
+    /// Starts the broker. If it is not installed, reports the test `what` as skipped and returns None.
     #[track_caller]
     pub fn start(what: &str, options: Options) -> Option<Mosquitto> {
         Broker::find(options).map_err(|lack| missing(what, &lack)).ok().map(|broker| {
@@ -58,12 +58,12 @@ impl Mosquitto {
         })
     }
 
-    /// On 127.0.0.1.
+    /// The plaintext port on 127.0.0.1.
     pub fn port(&self) -> u16 {
         self.server.port(0)
     }
 
-    /// Nobody listens there unless [`Options::tls`] is set.
+    /// The TLS port. The broker listens on it only if [`Options::tls`] is set.
     pub fn tls_port(&self) -> u16 {
         self.server.port(1)
     }
@@ -72,23 +72,23 @@ impl Mosquitto {
         self.server.program().certificates.as_ref()
     }
 
-    /// Whether a payload that is waiting for its receiver is in the file.
+    /// Whether an undelivered message with this payload is in the persistence file.
     pub fn has_stored(&self, payload: &[u8]) -> bool {
         let file = std::fs::read(self.server.home().join(STORE)).unwrap_or_default();
         file.windows(payload.len()).any(|bytes| bytes == payload)
     }
 
-    /// kill -9.
+    /// Kills the broker with SIGKILL.
     pub fn kill(&mut self) {
         self.server.kill();
     }
 
-    /// SIGTERM: it stores what it has and ends.
+    /// Stops the broker with SIGTERM; it persists its state first.
     pub fn stop(&mut self) -> Result<()> {
         self.server.stop()
     }
 
-    /// On the same port with the same file.
+    /// Restarts the broker with the same port and persistence file.
     pub fn start_again(&mut self) -> Result<()> {
         self.server.start_again()
     }
@@ -101,7 +101,7 @@ impl Mosquitto {
         self.server.thaw();
     }
 
-    /// What it has said since its last start: each packet that came or went has a line, such as `Sending SUBACK to ID`.
+    /// The broker's log since its last start, with a line for each packet, such as `Sending SUBACK to ID`.
     pub fn said(&self) -> String {
         self.server.said()
     }
@@ -136,7 +136,7 @@ impl Broker {
             format!("allow_anonymous {}", self.options.users.is_empty()),
             "log_dest stderr".to_string(),
             "log_type all".to_string(),
-            // Started by root it would become a user who may not write here.
+            // When started by root, Mosquitto would switch to a user that cannot write to this directory.
             "user root".to_string(),
             "set_tcp_nodelay true".to_string(),
             "persistence true".to_string(),
@@ -186,7 +186,7 @@ impl Program for Broker {
     }
 
     fn command(&self, home: &Path, _: &[u16]) -> Command {
-        // It writes through to its standard error only; to a file its standard output comes when it ends.
+        // Only standard error is unbuffered; standard output to a file is flushed when the broker exits.
         let mut command = Command::new("/bin/sh");
         command.args(["-c", "exec \"$0\" -c mosquitto.conf 2>&1"]).arg(&self.program).current_dir(home);
         command

@@ -19,10 +19,10 @@ pub struct OpenSearch {
 }
 
 impl OpenSearch {
-    /// None, and `what` is said not to have run, where the machine has none.
+    /// Starts the server. If it is not available, reports the test `what` as skipped and returns None.
     #[track_caller]
     pub fn start(what: &str) -> Option<OpenSearch> {
-        // Java compiles the one file that starts a node.
+        // A JDK is needed, because `java` compiles the source file that starts the node.
         let compiler = programs::find("javac", "default-jdk-headless");
         let found = compiler.and_then(|_| maven::java());
         let found = found.and_then(|java| Ok(Engine { java, jars: maven::jars("opensearch", POM)? }));
@@ -30,7 +30,7 @@ impl OpenSearch {
         Some(OpenSearch { server: Server::start(engine).unwrap_or_else(|e| panic!("{e:#}")) })
     }
 
-    /// `127.0.0.1:9200`
+    /// The server's address, such as `127.0.0.1:9200`.
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.server.port(0))
     }

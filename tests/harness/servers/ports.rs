@@ -1,6 +1,6 @@
-//! Free ports of this machine. They lie below those that the kernel gives to outgoing connections: a client that keeps
-//! on trying to reach a server that is down would now and then get the server's own port, connect with itself, and
-//! keep the server from coming back.
+//! Allocates free local ports below the kernel's ephemeral range. Within that range, a client that keeps reconnecting
+//! to a stopped server would occasionally get the server's port, connect to itself, and prevent the server from
+//! restarting.
 
 use rand::Rng;
 use std::collections::BTreeSet;
@@ -9,14 +9,13 @@ use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
 const PORTS: Range<u16> = 10_000..32_000;
-/// So many of them are enough.
+/// Minimum size of a usable port range.
 const PORTS_MIN: u16 = 1_000;
 
-/// Those given in this process; no one gets them again.
+/// Ports already allocated in this process; they are never allocated again.
 static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
-/// Ports that nobody listened on just now. Another process may take one before its server does: then the server says so
-/// and is given others.
+/// Ports that were free a moment ago. Another process may take one first: the server then fails to bind and gets new ports.
 pub fn free(count: usize) -> Vec<u16> {
     let ports = below(kernels());
     let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
@@ -34,13 +33,13 @@ pub fn free(count: usize) -> Vec<u16> {
     panic!("no {count} free ports on 127.0.0.1 in {ports:?}");
 }
 
-/// The first that the kernel gives to outgoing connections.
+/// The first port of the kernel's ephemeral range.
 fn kernels() -> Option<u16> {
     let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?;
     range.split_whitespace().next()?.parse().ok()
 }
 
-/// On a machine whose kernel leaves hardly any, any will do.
+/// The part of `PORTS` below the ephemeral range, or all of `PORTS` if that part is too small.
 fn below(first: Option<u16>) -> Range<u16> {
     match first {
         Some(first) if first >= PORTS.start + PORTS_MIN => PORTS.start..PORTS.end.min(first),
@@ -53,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_port_is_given_twice_and_none_of_the_kernels() {
+    fn ports_are_unique_and_below_ephemeral_range() {
         let ports: Vec<u16> = (0..20).flat_map(|_| free(3)).collect();
         let distinct: BTreeSet<u16> = ports.iter().copied().collect();
         assert_eq!((ports.len(), distinct.len()), (60, 60));

@@ -1,4 +1,4 @@
-//! A real PostgreSQL, and questions to it by `psql`, as a user asks them.
+//! A real PostgreSQL server, queried with `psql` as a user would.
 
 use super::server::{Program, Server};
 use super::{Certificates, programs};
@@ -13,10 +13,10 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// `nobody`: PostgreSQL does not run as root.
+/// The uid of `nobody`: PostgreSQL refuses to run as root.
 const NOBODY: u32 = 65_534;
 
-/// The role that is let in only over TLS and with its password. A test has to create it.
+/// The role that may log in only over TLS and with a password. A test has to create it.
 pub const GUARDED: &str = "guarded";
 
 static SHARED: OnceLock<Result<Postgres, String>> = OnceLock::new();
@@ -27,7 +27,7 @@ pub struct Postgres {
 
 extern "C" fn end_shared() {
     if let Some(Ok(Postgres { server })) = SHARED.get() {
-        // It gives back its shared memory, which outlives a process that is killed.
+        // SIGQUIT lets the server release its shared memory, which would outlive a killed process.
         server.signal(libc::SIGQUIT);
         let lock = server.home().join("data/postmaster.pid");
         wait::until(Duration::from_secs(10), || !lock.exists());
@@ -36,13 +36,13 @@ extern "C" fn end_shared() {
 }
 
 impl Postgres {
-    /// One for all tests of this process, each with tables of its own. None, and `what` is said not to have run, where the
-    /// machine has none.
+    /// The server shared by all tests of this process, each with its own tables. If PostgreSQL is not installed,
+    /// reports the test `what` as skipped and returns None.
     #[track_caller]
     pub fn shared(what: &str) -> Option<&'static Postgres> {
         let shared = SHARED.get_or_init(|| {
             let server = Server::start(Cluster::find()?).unwrap_or_else(|e| panic!("{e:#}"));
-            // Nothing drops a static.
+            // Statics are never dropped, so stop the server at exit.
             // SAFETY: the function takes no argument, returns nothing and does not unwind.
             unsafe { libc::atexit(end_shared) };
             Ok(Postgres { server })
@@ -50,18 +50,18 @@ impl Postgres {
         shared.as_ref().map_err(|lack| missing(what, lack)).ok()
     }
 
-    /// Whether the machine has one; else it is said that `what` has not run.
+    /// Whether PostgreSQL is installed. If not, reports the test `what` as skipped.
     #[track_caller]
     pub fn is_installed(what: &str) -> bool {
         Cluster::find().map_err(|lack| missing(what, &lack)).is_ok()
     }
 
-    /// On 127.0.0.1.
+    /// The server's port on 127.0.0.1.
     pub fn port(&self) -> u16 {
         self.server.port(0)
     }
 
-    /// The address of the database `postgres`, where the role `postgres` needs no password.
+    /// The URL of the database `postgres`, where the role `postgres` needs no password.
     pub fn url(&self) -> String {
         format!("postgresql://127.0.0.1:{}/postgres", self.port())
     }
@@ -70,7 +70,7 @@ impl Postgres {
         &self.server.program().certificates
     }
 
-    /// What `psql` prints for these statements: a line for each row, with `|` between values and `NULL`.
+    /// Runs the statements with `psql` and returns its output: one line per row, values separated by `|`, and nulls as `NULL`.
     #[track_caller]
     pub fn ask(&self, sql: &str) -> String {
         self.try_ask(sql).unwrap_or_else(|e| panic!("{e:#}\n{}", self.server.log_tail(20)))
@@ -96,7 +96,8 @@ impl Postgres {
         Ok(String::from_utf8(done.stdout)?.trim_end().to_owned())
     }
 
-    /// Ends all connections of jobs so many times, as an administrator does, at random moments within `within_ms` each.
+    /// Terminates all connections of jobs `times` times, as an administrator might, each time after a random delay of
+    /// up to `within_ms`.
     pub fn hang_up(&self, times: u32, within_ms: u32) -> Result<()> {
         let sql = format!(
             "DO $$ BEGIN FOR i IN 1..{times} LOOP
@@ -119,7 +120,7 @@ struct Cluster {
 impl Cluster {
     fn find() -> Result<Cluster, String> {
         let psql = programs::find("psql", "postgresql")?;
-        // Debian keeps each version in a folder that is on nobody's PATH.
+        // Debian installs each version in a folder that is not on the PATH.
         let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
         let newest =
             versions.map(|version| version.path().join("bin")).filter(|bin| bin.join("initdb").is_file()).max();
@@ -169,7 +170,7 @@ impl Program for Cluster {
 
     fn command(&self, home: &Path, ports: &[u16]) -> Command {
         let mut command = Cluster::command(self, "postgres", home);
-        // What was written outlives the process without it, and no test cuts the power.
+        // `fsync` is not needed: written data survives a process crash, and no test simulates a power cut.
         for setting in ["fsync=off", "ssl=on", "listen_addresses=127.0.0.1", "unix_socket_directories="] {
             command.args(["-c", setting]);
         }

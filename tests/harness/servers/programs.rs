@@ -1,9 +1,9 @@
-//! Finds the programs of others that a server needs.
+//! Finds the third-party executables that a server needs.
 
 use crate::process::search_path;
 use std::path::PathBuf;
 
-/// Where `name` lies; else a line that says which package has it.
+/// The path of the executable `name`. The error names the package that provides it.
 pub fn find(name: &str, package: &str) -> Result<PathBuf, String> {
     let path = search_path();
     let found = path.split(':').filter(|folder| !folder.is_empty()).map(|folder| PathBuf::from(folder).join(name));

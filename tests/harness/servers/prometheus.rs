@@ -15,7 +15,8 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// `scrapes`: entries of `scrape_configs`. None, and `what` is said not to have run, where the machine has no Prometheus.
+    /// Starts Prometheus with `scrapes` as its `scrape_configs`. If it is not installed, reports the test `what` as
+    /// skipped and returns None.
     #[track_caller]
     pub fn start(what: &str, scrapes: Value, rules: &str) -> Option<Prometheus> {
         let program = programs::find("prometheus", "prometheus").map_err(|lack| missing(what, &lack)).ok()?;
@@ -23,7 +24,7 @@ impl Prometheus {
         Some(Prometheus { server: Server::start(daemon).unwrap_or_else(|e| panic!("{e:#}")) })
     }
 
-    /// The series that a query gives now, each with `metric` and `value`.
+    /// Runs an instant query and returns its series, each with `metric` and `value`.
     #[track_caller]
     pub fn query(&self, query: &str) -> Vec<Value> {
         let address = format!("127.0.0.1:{}", self.server.port(0));
@@ -45,7 +46,7 @@ impl Program for Daemon {
 
     fn prepare(&self, home: &Path, _: &[u16]) -> Result<()> {
         let global = json!({ "scrape_interval": "1s", "evaluation_interval": "1s" });
-        // JSON is YAML.
+        // JSON is valid YAML.
         let config = json!({ "global": global, "scrape_configs": self.scrapes, "rule_files": ["rules.yml"] });
         std::fs::write(home.join("prometheus.yml"), config.to_string())?;
         Ok(std::fs::write(home.join("rules.yml"), &self.rules)?)

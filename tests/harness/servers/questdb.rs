@@ -1,4 +1,4 @@
-//! A real QuestDB, which takes the line protocol over HTTP and answers SQL.
+//! A real QuestDB, which accepts the line protocol over HTTP and can be queried with SQL.
 
 use super::maven;
 use super::server::{Program, Server};
@@ -17,7 +17,7 @@ pub struct QuestDb {
 }
 
 impl QuestDb {
-    /// None, and `what` is said not to have run, where the machine has none.
+    /// Starts the server. If it is not available, reports the test `what` as skipped and returns None.
     #[track_caller]
     pub fn start(what: &str) -> Option<QuestDb> {
         let found = maven::java().and_then(|java| Ok(Database { java, jars: maven::jars("questdb", POM)? }));
@@ -25,12 +25,12 @@ impl QuestDb {
         Some(QuestDb { server: Server::start(database).unwrap_or_else(|e| panic!("{e:#}")) })
     }
 
-    /// `127.0.0.1:9000`
+    /// The server's address, such as `127.0.0.1:9000`.
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.server.port(0))
     }
 
-    /// The rows of a statement.
+    /// Runs a statement and returns its rows.
     pub fn query(&self, sql: &str) -> Result<Vec<Vec<Value>>> {
         query(&self.address(), sql)
     }

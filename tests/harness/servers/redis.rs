@@ -1,4 +1,4 @@
-//! A real Redis, and the few lines of its protocol that a check needs.
+//! A real Redis, and a minimal client for checks.
 
 use super::server::{Program, Server};
 use super::{Certificates, programs};
@@ -11,15 +11,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// Nothing set: no password, no TLS; what was written is gone with the process.
+/// Options of a test server. The default has no password, no TLS and no persistence.
 #[derive(Default)]
 pub struct Options {
     pub password: Option<&'static str>,
-    /// A second port, [`Redis::tls_port`].
+    /// Whether to listen with TLS on a second port, [`Redis::tls_port`].
     pub tls: bool,
-    /// Each write is on the disk before its answer (`appendonly`, `appendfsync always`), and there again after a kill.
+    /// Whether each write is synced to disk before its reply (`appendonly`, `appendfsync always`), so that it survives a kill.
     pub durable: bool,
-    /// More lines of its configuration.
+    /// Extra lines for the configuration file.
     pub lines: Vec<String>,
 }
 
@@ -28,7 +28,7 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// None, and `what` is said not to have run, where the machine has none.
+    /// Starts the server. If it is not installed, reports the test `what` as skipped and returns None.
     #[track_caller]
     pub fn start(what: &str, options: Options) -> Option<Redis> {
         Store::find(options).map_err(|lack| missing(what, &lack)).ok().map(|store| {
@@ -37,12 +37,12 @@ impl Redis {
         })
     }
 
-    /// On 127.0.0.1.
+    /// The plaintext port on 127.0.0.1.
     pub fn port(&self) -> u16 {
         self.server.port(0)
     }
 
-    /// Nobody listens there unless [`Options::tls`] is set.
+    /// The TLS port. The server listens on it only if [`Options::tls`] is set.
     pub fn tls_port(&self) -> u16 {
         self.server.port(1)
     }
@@ -51,7 +51,7 @@ impl Redis {
         self.server.program().certificates.as_ref()
     }
 
-    /// A connection, past the password.
+    /// Opens an authenticated connection.
     pub fn connect(&self) -> Result<Connection> {
         let mut connection = Connection::open(self.port())?;
         if let Some(password) = self.server.program().options.password {
@@ -60,22 +60,22 @@ impl Redis {
         Ok(connection)
     }
 
-    /// One command, on a connection of its own.
+    /// Runs one command on a new connection.
     pub fn ask(&self, words: &[&str]) -> Result<Reply> {
         self.connect()?.ask(words)
     }
 
-    /// kill -9.
+    /// Kills the server with SIGKILL.
     pub fn kill(&mut self) {
         self.server.kill();
     }
 
-    /// SIGTERM.
+    /// Stops the server with SIGTERM.
     pub fn stop(&mut self) -> Result<()> {
         self.server.stop()
     }
 
-    /// On the same port, with what was durable.
+    /// Restarts the server with the same port and its persisted data.
     pub fn start_again(&mut self) -> Result<()> {
         self.server.start_again()
     }
@@ -93,13 +93,13 @@ impl Redis {
     }
 }
 
-/// What the server answers (RESP 2).
+/// A reply of the Redis server (RESP 2).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// `OK` and the like.
+    /// A simple string, such as `OK`.
     Status(String),
     Number(i64),
-    /// Bytes that are text in all our tests.
+    /// A bulk string, which is UTF-8 in all tests.
     Text(String),
     Nil,
     List(Vec<Reply>),
@@ -132,7 +132,7 @@ impl Connection {
         Ok(Connection(BufReader::new(socket)))
     }
 
-    /// One command, such as `["SET", "key", "value"]`. What the server calls an error is one.
+    /// Runs one command, such as `["SET", "key", "value"]`. An error reply is returned as an error.
     pub fn ask(&mut self, words: &[&str]) -> Result<Reply> {
         let mut request = format!("*{}\r\n", words.len());
         words.iter().for_each(|word| request += &format!("${}\r\n{word}\r\n", word.len()));
@@ -140,7 +140,7 @@ impl Connection {
         self.hear().with_context(|| format!("redis, asked for {}", words.first().unwrap_or(&"nothing")))
     }
 
-    /// The next answer; for one who has subscribed, the next message.
+    /// Reads the next reply; for a subscriber, the next message.
     pub fn hear(&mut self) -> Result<Reply> {
         let mut line = String::new();
         self.0.read_line(&mut line)?;
@@ -151,7 +151,7 @@ impl Connection {
             b':' => Reply::Number(rest.parse()?),
             b'$' | b'*' if rest == "-1" => Reply::Nil,
             b'$' => {
-                // The text and its line end.
+                // Read the string and its CRLF.
                 let mut bytes = vec![0; rest.parse::<usize>()? + 2];
                 self.0.read_exact(&mut bytes)?;
                 bytes.truncate(bytes.len() - 2);

@@ -1,5 +1,5 @@
-//! One server as a process, whatever it serves: started on free ports with data in a directory of its own, killed,
-//! stopped, frozen, and started again on the same ports and data. It ends with its value, or with the tests.
+//! A generic server process: started on free ports with its own data directory, it can be killed, stopped, frozen, and
+//! restarted with the same ports and data. It is killed on drop, or when the tests end.
 
 use super::{keeper, ports};
 use crate::process::Process;
@@ -10,31 +10,31 @@ use std::process::Command;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// What is to know of a program that serves.
+/// How to prepare, start and probe one kind of server.
 pub trait Program: Send + Sync + 'static {
     const NAME: &'static str;
-    /// How many ports it listens on.
+    /// Number of ports that the server listens on.
     const PORTS: usize;
 
-    /// Before its first start: what must be in `home`.
+    /// Creates the files that `home` must contain before the first start.
     fn prepare(&self, home: &Path, ports: &[u16]) -> Result<()>;
 
     fn command(&self, home: &Path, ports: &[u16]) -> Command;
 
-    /// Whether it serves. Asked again and again while it starts.
+    /// Whether the server is ready. Polled during startup.
     fn ready(&self, process: &Process, ports: &[u16]) -> bool;
 }
 
-/// A Kafka broker takes 5 s on an idle machine; this one compiles and tests meanwhile.
+/// Startup timeout. A Kafka broker takes 5 s on an idle machine, but the machine may be compiling and running other tests.
 const START_MAX: Duration = Duration::from_secs(180);
-/// Another process may take the ports between our look and the server's.
+/// Number of start attempts: another process may take a free port before the server binds it.
 const TRIES: usize = 5;
 
 pub struct Server<P: Program> {
     program: P,
     home: TempDir,
     ports: Vec<u16>,
-    /// The newest; None before its first start.
+    /// The most recent process; None before the first start.
     process: Option<Process>,
     up: bool,
 }
@@ -54,7 +54,7 @@ impl<P: Program> Server<P> {
         }
     }
 
-    /// With the data and the ports that it had. Returns when it serves.
+    /// Restarts the server with the same data and ports, and waits until it is ready.
     pub fn start_again(&mut self) -> Result<()> {
         ensure!(!self.up, "{} runs already", P::NAME);
         let command = self.program.command(self.home.path(), &self.ports);
@@ -74,7 +74,8 @@ impl<P: Program> Server<P> {
         Ok(())
     }
 
-    /// Each program has its words for a port that somebody has, and all end with the system's.
+    /// Whether startup failed because a port was in use. Each server words this differently, but all include the
+    /// system's error message.
     fn lacked_a_port(&self) -> bool {
         self.log_tail(usize::MAX).to_lowercase().contains("address already in use")
     }
@@ -87,18 +88,18 @@ impl<P: Program> Server<P> {
         self.home.path()
     }
 
-    /// In the order in which the program was given them.
+    /// The port at `index`, in the order in which the ports were passed to the server.
     pub fn port(&self, index: usize) -> u16 {
         self.ports[index]
     }
 
-    /// kill -9: nothing of it runs when this returns, and nothing was said to its clients.
+    /// Kills the server with SIGKILL, without notice to its clients, and waits until it is gone.
     pub fn kill(&mut self) {
         self.up = false;
         self.process.iter_mut().for_each(Process::kill);
     }
 
-    /// SIGTERM, and waits until it has ended.
+    /// Sends SIGTERM and waits until the server has exited.
     pub fn stop(&mut self) -> Result<()> {
         self.up = false;
         let Some(process) = &mut self.process else { return Ok(()) };
@@ -106,14 +107,14 @@ impl<P: Program> Server<P> {
             return Ok(());
         }
         process.signal(libc::SIGTERM);
-        // A frozen process would not hear it.
+        // A frozen process would not handle the signal.
         process.signal(libc::SIGCONT);
         let ended = wait::until(wait::PATIENCE, || process.ended().is_some());
         ensure!(ended, "{} did not end by SIGTERM\n{}", P::NAME, process.tail(40));
         Ok(())
     }
 
-    /// Stops it in its tracks (SIGSTOP): its connections stay open, and nothing is answered until [`Server::thaw`].
+    /// Suspends the server with SIGSTOP: its connections stay open, but it does not respond until [`Server::thaw`].
     pub fn freeze(&self) {
         self.signal(libc::SIGSTOP);
     }
@@ -122,31 +123,31 @@ impl<P: Program> Server<P> {
         self.signal(libc::SIGCONT);
     }
 
-    /// Nothing if it is down.
+    /// Sends a signal to the server; does nothing if it is down.
     pub fn signal(&self, signal: i32) {
-        // One that was reaped may have left its number to another process.
+        // The pid of a reaped process may have been reused.
         let running = self.process.as_ref().filter(|_| self.up);
         running.into_iter().for_each(|process| process.signal(signal));
     }
 
-    /// What it has said on standard output since its last start.
+    /// The server's standard output since its last start.
     pub fn said(&self) -> String {
         self.process.as_ref().map(Process::said).unwrap_or_default()
     }
 
-    /// The last lines that it said, over all starts.
+    /// The last lines of the server's output, over all starts.
     pub fn log_tail(&self, lines: usize) -> String {
         self.process.as_ref().map(|process| process.tail(lines)).unwrap_or_default()
     }
 
-    /// At the end of the tests, for a value that is never dropped: kills it and removes its data.
+    /// Kills the server and deletes its data. Called at the end of the tests for a value that is never dropped.
     pub fn end_for_good(&self) {
         self.signal(libc::SIGKILL);
         if let Some(process) = &self.process {
-            // SAFETY: it waits for our own child; nobody else does, because nobody drops the value.
+            // SAFETY: this waits for our own child. No other code waits for it, because the value is never dropped.
             unsafe { libc::waitpid(process.pid() as i32, std::ptr::null_mut(), 0) };
         }
-        // What cannot be removed stays among the temporary files.
+        // Files that cannot be removed stay in the temporary directory.
         let _ = std::fs::remove_dir_all(self.home.path());
     }
 }

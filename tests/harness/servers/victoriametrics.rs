@@ -1,4 +1,4 @@
-//! A real VictoriaMetrics that keeps one sample for each series and time.
+//! A real VictoriaMetrics that stores one sample per series and timestamp.
 
 use super::programs;
 use super::server::{Program, Server};
@@ -15,7 +15,7 @@ pub struct VictoriaMetrics {
 }
 
 impl VictoriaMetrics {
-    /// None, and `what` is said not to have run, where the machine has none.
+    /// Starts the server. If it is not installed, reports the test `what` as skipped and returns None.
     #[track_caller]
     pub fn start(what: &str) -> Option<VictoriaMetrics> {
         let found = programs::find("victoria-metrics", "victoria-metrics");
@@ -23,7 +23,7 @@ impl VictoriaMetrics {
         Some(VictoriaMetrics { server: Server::start(Daemon { program }).unwrap_or_else(|e| panic!("{e:#}")) })
     }
 
-    /// `127.0.0.1:8428`
+    /// The server's address, such as `127.0.0.1:8428`.
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.server.port(0))
     }

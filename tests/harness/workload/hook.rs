@@ -1,5 +1,5 @@
-//! A web service as one more output of the job: the failure that heals. While it refuses, the job fails whenever it gets
-//! there; once it takes rows again, the job has to read again what it had read since its last checkpoint.
+//! An HTTP sink as an extra output of the job, used to inject a transient failure. While it rejects rows, the job fails
+//! on each write to it; once it accepts rows again, the job must replay its input since the last checkpoint.
 
 use super::Workload;
 use crate::servers::http::{Answer, Http};
@@ -21,7 +21,7 @@ impl Default for Hook {
 }
 
 impl Hook {
-    /// For [`super::Job::more`]: the last row of each partition goes to the service, and is not tried twice.
+    /// Statements for [`super::Job::more`]: the last row of each partition is sent to the service, without retries.
     pub fn sql(&self) -> String {
         format!(
             "CREATE TABLE hook (`partition` INT) WITH ('connector' = 'http', 'url' = '{}/rows', 'format' = 'json',
@@ -33,7 +33,7 @@ INSERT INTO hook SELECT `partition` FROM input WHERE seq = {};
         )
     }
 
-    /// From now on, or not any more.
+    /// Sets whether the service rejects rows.
     pub fn refuse(&self, refuses: bool) {
         self.refuses.store(refuses, Ordering::Relaxed);
     }
@@ -43,7 +43,7 @@ INSERT INTO hook SELECT `partition` FROM input WHERE seq = {};
         self.service.requests().iter().filter(|request| request.status == Some(503)).count()
     }
 
-    /// Whether the last row of this partition has arrived.
+    /// Whether the service has received the last row of this partition.
     pub fn has(&self, partition: u32) -> bool {
         let body = format!("{{\"partition\":{partition}}}");
         self.service.requests().iter().any(|request| request.status == Some(200) && request.body.trim() == body)

@@ -1,19 +1,19 @@
-//! The topics of the exactly-once tests: one of three partitions for the input, and one for each output, of which a row's
-//! key says the partition. What is written to the input comes once and in order, whatever becomes of the broker.
+//! The topics of the exactly-once tests: one with three partitions for the input, and one for each output, partitioned
+//! by the rows' keys. Input rows are written once and in order, even if the broker fails.
 
 use crate::servers::kafka::{Client, Row, Writer, unique};
 use anyhow::Result;
 
-/// Of each topic.
+/// Number of partitions of each topic.
 pub const PARTITIONS: u32 = 3;
 
 pub const OUTPUTS: [&str; 3] = ["echo", "sums", "windows"];
 
-/// Of one run on a broker that others use as well.
+/// The topics of one run, on a broker that other tests may share.
 #[derive(Clone, Debug)]
 pub struct Topics {
     bootstrap: String,
-    /// In front of all names, transactional ids included.
+    /// Prefix of all names, including transactional ids.
     pub prefix: String,
 }
 
@@ -66,7 +66,7 @@ impl Topics {
     }
 }
 
-/// Does not wait for the broker.
+/// Queues the rows for the input topic, without waiting for the broker.
 pub(super) fn write(to: &Writer, partition: u32, ndjson: &str) {
     for line in ndjson.lines() {
         let row = Row::new(line).partition((partition % PARTITIONS) as i32);

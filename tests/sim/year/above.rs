@@ -1,5 +1,5 @@
-//! The cloud's worker: a source for each region's rows, and the window over all of them. The worker's own rules say whom event
-//! time waits for, whose rows are read next, and what sites may delete.
+//! The cloud's worker: a source for each region's rows, and a window over all of them. The worker's real state machines
+//! decide which sites the watermark waits for, whose rows are read next, and what sites may delete.
 
 use super::totals::Totals;
 use super::world::Bug;
@@ -14,10 +14,10 @@ use ef_worker::connector::bridge_rules::below::Time;
 use ef_worker::time::{Change, Merge};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Event time of a source with nothing more to read.
+/// The watermark of a source that has nothing more to read.
 const END_OF_TIME: i64 = i64::MAX;
 
-/// What a checkpoint holds of a source.
+/// The checkpointed state of a source.
 #[derive(Clone)]
 struct Position {
     cursors: BTreeMap<String, Cursor>,
@@ -25,7 +25,7 @@ struct Position {
     settles_ms: Option<i64>,
 }
 
-/// What a checkpoint holds. State of operators names it, so that it is found under whatever id an operator has later.
+/// The contents of a checkpoint. Operator state refers to it, so that it is found whatever id the operator has later.
 #[derive(Clone)]
 pub struct Snapshot {
     sources: BTreeMap<OperatorId, Position>,
@@ -38,9 +38,9 @@ pub struct Source {
     pub operator: OperatorId,
     pub receiver: Receiver,
     pub lanes: Lanes,
-    /// Sites that have no part in it, or no longer.
+    /// Sites that do not, or no longer, send to this source.
     excluded: BTreeSet<String>,
-    /// Event time of the lanes, and of all of them.
+    /// The watermark of each partition; `merge` combines them.
     marks: Vec<i64>,
     merge: Merge,
     pub watermark: i64,
@@ -56,20 +56,20 @@ pub struct Above {
     sinks: Vec<SubtaskId>,
     windows: Option<OperatorId>,
     pub sources: Vec<Source>,
-    /// In front of the window.
+    /// Combines the sources' watermarks upstream of the window.
     merge: Merge,
     pub late: u64,
     bug: Bug,
 }
 
-/// What a deployment starts with.
+/// The state from which a deployment has started.
 pub struct Started {
-    /// It has the state of the windows.
+    /// Whether the windows' state was restored.
     pub has_windows: bool,
     pub from: Option<Epoch>,
 }
 
-/// The epoch, and the operator that had the state then.
+/// Decodes a state blob: the epoch, and the id that the operator had then.
 fn read(blob: &[u8]) -> Option<(Epoch, OperatorId)> {
     let (epoch, operator) = std::str::from_utf8(blob).ok()?.split_once(' ')?;
     Some((Epoch(epoch.parse().ok()?), OperatorId(operator.parse().ok()?)))
@@ -84,7 +84,7 @@ impl Above {
     ) -> (Above, Started) {
         let plan = Plan::decode(&deploy.plan).expect("the leader's");
         let mut restore = deploy.restore.clone();
-        // The planted bug: without this rule state is found by the ids of operators alone.
+        // The deliberate bug skips this step, so that state is found by operator id alone.
         if let Some(manifest) = restore.as_mut().filter(|_| bug != Bug::StateByIdAlone) {
             manifest.inherit(&plan);
         }
@@ -143,7 +143,7 @@ impl Above {
         self.sinks.iter().map(move |subtask| rpc::Event::Committed { epoch, subtask: *subtask })
     }
 
-    /// A checkpoint of all tasks.
+    /// Takes a snapshot of all tasks, and returns it with their acks.
     pub fn snapshot(&mut self, epoch: Epoch, totals: usize, now: i64) -> (Snapshot, Vec<rpc::Event>) {
         let bug = self.bug;
         let position = |source: &mut Source| {
@@ -172,13 +172,13 @@ impl Above {
         (Snapshot { sources, totals }, self.subtasks.iter().map(ack).collect())
     }
 
-    /// Event time of the other sources, as far as the furthest has come.
+    /// The highest watermark of the other sources.
     fn others_ms(&self, at: usize) -> Option<i64> {
         let others = self.sources.iter().enumerate().filter(|(other, _)| *other != at);
         others.map(|(_, source)| source.watermark).filter(|at| !matches!(*at, i64::MIN | END_OF_TIME)).max()
     }
 
-    /// Time has passed: which sites are waited for no more.
+    /// Re-evaluates, after time has passed, which sites the watermark no longer waits for.
     pub fn look(&mut self, now: i64, site_connected: bool, deleted: &BTreeSet<String>, totals: &mut Totals) {
         for at in 0..self.sources.len() {
             let Source { receiver, lanes, excluded, .. } = &mut self.sources[at];
@@ -191,20 +191,20 @@ impl Above {
         }
     }
 
-    /// The site whose rows a source reads next, with its lane.
+    /// Selects the site whose rows a source reads next, and opens its partition if needed.
     pub fn turn(&mut self, at: usize, now: i64, totals: &mut Totals) -> Option<String> {
         let source = &mut self.sources[at];
         let site = next(&source.receiver, &source.lanes, &source.marks, &source.last)?.clone();
         source.last.clone_from(&site);
         if source.lanes.number(&site).is_none() {
-            // It was deleted, or its input had ended.
+            // The site has no partition: it was deleted, or its input had ended.
             source.lanes.meet(&site, now);
             self.listen(at, totals);
         }
         Some(site)
     }
 
-    /// Rows of a site have been read, and this was said behind them.
+    /// Records that rows of a site were read, and the event time that the site reported after them.
     pub fn hear(&mut self, at: usize, site: &str, (rows, time): (u64, Time), now: i64, totals: &mut Totals) {
         let others_ms = self.others_ms(at);
         let source = &mut self.sources[at];
@@ -215,7 +215,7 @@ impl Above {
         self.listen(at, totals);
     }
 
-    /// What the lanes have to say goes to the window, as the task does it.
+    /// Forwards the partitions' watermark events to the window, as the real task does.
     pub fn listen(&mut self, at: usize, totals: &mut Totals) {
         while let Some(said) = self.sources[at].lanes.next_event() {
             let source = &mut self.sources[at];
@@ -261,7 +261,7 @@ impl Above {
         }
     }
 
-    /// What the leader hears with each heartbeat.
+    /// The load report that the leader receives with each heartbeat.
     pub fn load(&self, now: i64) -> Load {
         let load = |operator| SubtaskLoad::new(self.deployment.clone(), SubtaskId { operator, index: 0 });
         let mut subtasks: Vec<SubtaskLoad> = Vec::new();
@@ -281,7 +281,7 @@ impl Above {
 }
 
 impl Source {
-    /// Opens lanes for sites that have connected for the first time.
+    /// Opens partitions for sites that have connected for the first time.
     pub fn meet(&mut self, now: i64) {
         for (site, _) in self.receiver.cursors() {
             if !self.lanes.knows(site) {
@@ -290,7 +290,7 @@ impl Source {
         }
     }
 
-    /// Where the furthest site is.
+    /// The highest watermark of any site.
     pub fn furthest(&self) -> i64 {
         self.marks.iter().copied().max().unwrap_or(i64::MIN)
     }

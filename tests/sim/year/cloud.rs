@@ -1,4 +1,4 @@
-//! The cloud's coordinator: the real rules, the real planner, a log and a store that answer at once.
+//! The cloud's coordinator: the real state machine and planner, with a log and a store that respond immediately.
 
 use super::texts;
 use ef_coordinator::leader::rules::{Config, Core, Effect, Event, RequestId};
@@ -14,10 +14,10 @@ use rand::rngs::SmallRng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// A place without files: manifests are here.
+/// A state location without files: manifests are stored in memory.
 pub const STATE: &str = "memory://";
 
-/// What a copy of the cloud's data directory holds of it.
+/// The coordinator's part of a backup of the cloud's data directory.
 #[derive(Clone)]
 pub struct Copy {
     meta: Vec<u8>,
@@ -30,22 +30,22 @@ pub struct Cloud {
     term: u64,
     boot: u64,
     session: u64,
-    /// The worker's stream is open.
+    /// Whether the worker's control stream is open.
     is_open: bool,
     requests: u64,
     replies: BTreeMap<RequestId, Result<Response, Error>>,
     pub store: BTreeMap<Epoch, Arc<Manifest>>,
-    /// What the worker has not done yet.
+    /// Commands that the worker has not executed yet.
     pub orders: VecDeque<(DeploymentId, rpc::Command)>,
-    /// What the worker knows of sites.
+    /// The deleted sites, as known to the worker.
     pub deleted: BTreeSet<String>,
     pub site_connected: bool,
-    /// Sites were told something.
+    /// Whether the coordinator has sent an update to sites.
     pub tells: bool,
 }
 
 fn core(now: u64) -> Core {
-    // The job has the same id in all years, so that its plans are made once.
+    // A fixed seed gives the job the same id in every run, so that its plans are cached.
     Core::new(Config::new(STATE), SmallRng::seed_from_u64(1), now)
 }
 
@@ -75,7 +75,7 @@ impl Cloud {
         self.start_worker(now);
     }
 
-    /// All that the worker ran is gone.
+    /// Starts or restarts the worker, which loses all its tasks.
     pub fn start_worker(&mut self, now: u64) {
         self.orders.clear();
         if std::mem::take(&mut self.is_open) {
@@ -105,7 +105,7 @@ impl Cloud {
         Copy { meta: self.core.meta().encode(), store: self.store.clone(), term: self.term }
     }
 
-    /// The data directory is replaced by an older copy, and the process starts on it.
+    /// Replaces the data directory with an older backup, and restarts the coordinator from it.
     pub fn restore(&mut self, copy: &Copy, now: u64) {
         let meta = Meta::decode(&copy.meta).expect("encoded by the same");
         (self.core, self.store, self.term) = (core(now), copy.store.clone(), copy.term);
@@ -118,7 +118,7 @@ impl Cloud {
         self.core.meta()
     }
 
-    /// The one job.
+    /// The simulation's only job.
     pub fn job(&self) -> Option<&Job> {
         self.core.meta().jobs.values().next()
     }

@@ -1,4 +1,4 @@
-//! Faults begin and end: what they do to the world.
+//! Applies the start and the end of each fault to the simulated fleet.
 
 use super::above::Snapshots;
 use super::cloud::Copy;
@@ -8,10 +8,10 @@ use super::world::{CHANGES, Checked, SITES, START_MS, World};
 use ef_coordinator::leader::{Request, Response};
 use ef_proto::wire::generated::control::DeleteSiteRequest;
 
-/// Of a new disk.
+/// Size of a replacement disk.
 const DISK_BYTES: u64 = 32 << 20;
 
-/// What a person has copied of the cloud.
+/// A backup of the cloud, as an operator would take it.
 pub struct Backup {
     at_ms: u64,
     cloud: Copy,
@@ -47,7 +47,7 @@ impl World {
                 let machine = &mut place.machines[place.at];
                 *machine = Machine::new(DISK_BYTES, machine.drops(), bug);
                 machine.boot(boot);
-                // The job comes with the cloud's list.
+                // The site gets the job again with the cloud's next list of desired jobs.
                 place.revision = 0;
                 return Ok(());
             }
@@ -55,7 +55,7 @@ impl World {
                 let place = &mut self.places[site];
                 place.image = Some(place.machines[place.at].copy());
             }
-            // A machine that has just started is copied, and both go on.
+            // Clone a machine that has just started; both copies keep running.
             What::TwoDisks if self.places[site].machines.len() == 1 && self.places[site].revision > 0 => {
                 self.hang_up(site);
                 self.start_machine(site, 0);
@@ -80,14 +80,14 @@ impl World {
         Ok(())
     }
 
-    /// All processes of a machine start.
+    /// Boots a machine and starts its job.
     fn start_machine(&mut self, site: usize, machine: usize) {
         let boot = self.unique();
         self.places[site].machines[machine].boot(boot);
         self.start_job(site, machine);
     }
 
-    /// The cloud's worker is killed, and its job runs again.
+    /// Kills the cloud's worker and lets its job restart.
     pub fn restart(&mut self) -> Checked {
         self.end_calls();
         self.above = None;
@@ -161,10 +161,10 @@ impl World {
         }
     }
 
-    /// The cloud goes back to a copy of its data.
+    /// Restores the cloud from a backup.
     fn restore(&mut self, number: usize) -> Checked {
         let Some(Backup { at_ms, cloud, snapshots, text }) = self.backups.remove(&number) else { return Ok(()) };
-        // Those that were taken since are of a cloud that never was.
+        // Discard later backups: they belong to the history that the restore undoes.
         self.backups.retain(|_, other| other.at_ms <= at_ms);
         self.end_calls();
         self.places.iter_mut().for_each(|place| place.link = None);
@@ -173,7 +173,7 @@ impl World {
         self.calm_from = self.scene + CHANGES;
         self.serve()?;
         (0..SITES).try_for_each(|site| self.dial(site))?;
-        // It knows sites again that people have deleted since.
+        // The backup contains sites that users have deleted since, so delete them again.
         let known = |site: &usize| {
             self.places[*site].is_deleted && self.cloud.meta().sites.contains_key(&self.places[*site].name)
         };

@@ -1,5 +1,5 @@
-//! What happens in a year, drawn from its seed before it begins: a list, so that a failed year can be told with the few entries
-//! that it takes.
+//! The faults of a simulated year, drawn from its seed in advance. They form a list, so that a failed year can be
+//! shrunk to the few entries that cause the failure.
 
 use super::texts::{REGIONS, region_of};
 use super::world::SITES;
@@ -14,21 +14,21 @@ const YEAR_DAYS: u64 = 365;
 pub enum What {
     /// The site's link is cut.
     Away,
-    /// The site will never come back. At the end of the fault a person deletes it.
+    /// The site never comes back. At the end of the fault a user deletes it.
     Gone,
-    /// Files of somebody else fill its disk.
+    /// Unrelated files fill the site's disk.
     FullDisk,
-    /// Its disk is replaced by an empty one.
+    /// The site's disk is replaced by an empty one.
     NewDisk,
-    /// Its disk is copied, and at the end the copy takes its place.
+    /// The site's disk is copied, and restored from that copy at the end of the fault.
     OldDisk,
-    /// Its disk is copied, and two machines take turns until one is found and removed.
+    /// The site's disk is cloned, and two machines take turns until one is detected and removed.
     TwoDisks,
-    /// Its clock is wrong by so many ms.
+    /// The site's clock is off by this many milliseconds.
     WrongClock(i64),
-    /// The job gets another text.
+    /// The job gets a new revision.
     NewText,
-    /// The cloud's data is copied, and at the end the cloud goes back to it.
+    /// The cloud's data is backed up, and restored at the end of the fault.
     OldCloud,
     /// The cloud's worker is killed.
     Restart,
@@ -42,23 +42,23 @@ pub struct Fault {
     pub lasts_ms: u64,
 }
 
-/// What is simulated: a year, or a part of one.
+/// The scenario to simulate: a year, or a part of one.
 #[derive(Clone, Debug)]
 pub struct Year {
     pub seed: u64,
     pub days: u64,
-    /// In the order in which they begin.
+    /// The faults, ordered by start time.
     pub faults: Vec<Fault>,
 }
 
 impl Year {
-    /// Event time waits for every site that is not deleted.
+    /// Whether the watermark waits for every site that is not deleted, even while it is offline.
     pub fn holds(&self) -> bool {
         self.seed.is_multiple_of(2)
     }
 }
 
-/// From some minutes to some weeks.
+/// Draws a duration between five minutes and `most_days`, log-uniformly.
 fn while_(chance: &mut SmallRng, most_days: u64) -> u64 {
     let (least, most) = ((5 * MINUTE_MS) as f64, (most_days * DAY_MS) as f64);
     (least * (most / least).powf(chance.random())) as u64
@@ -66,7 +66,7 @@ fn while_(chance: &mut SmallRng, most_days: u64) -> u64 {
 
 pub fn draw(seed: u64) -> Year {
     let chance = &mut SmallRng::seed_from_u64(seed);
-    // Where all wait for each, a fleet with a site away at any time never has a result.
+    // Use fewer outages if the watermark waits for every site: with one site always offline there would be no results.
     let aways = if seed.is_multiple_of(2) { 25 } else { 250 };
     let kinds = [
         (What::Away, aways, 42),
@@ -91,7 +91,7 @@ pub fn draw(seed: u64) -> Year {
             faults.push(Fault { at_ms, site, what, lasts_ms: while_(chance, days) });
         }
     }
-    // A whole region is closed.
+    // In some years a whole region shuts down.
     if seed % 3 == 1 {
         let at_ms = chance.random_range(DAY_MS..YEAR_DAYS / 2 * DAY_MS);
         for site in (0..SITES).filter(|site| region_of(*site) == REGIONS.len() - 2) {

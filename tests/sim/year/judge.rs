@@ -1,11 +1,12 @@
-//! What must hold behind each scene: nobody waits for somebody who is gone, and who waits says for whom.
+//! Invariants checked after each scene: nothing waits for a site that is gone, and a stalled job names the site that it
+//! waits for.
 
 use super::world::{Checked, Place, World};
 use ef_coordinator::leader::{Request, Response};
 use ef_coordinator::meta::JobState;
 use std::collections::BTreeMap;
 
-/// So many scenes a site with a link and a disk may take to go on.
+/// Maximum number of scenes for a site to resume once it has a link and free disk space.
 const RECOVERS: u64 = 20;
 
 impl World {
@@ -25,7 +26,7 @@ impl World {
             return self.wrong(None, format!("the job does not run: {}", job.unwrap_or_default()));
         }
         let Some(above) = &self.above else { return Ok(()) };
-        // Where nobody has more to say, event time goes on to the furthest.
+        // When no site has more to send, the watermark must advance to that of the furthest site.
         let furthest = above.sources.iter().map(|source| source.furthest()).max().unwrap_or(i64::MIN);
         let reached = self.totals.reached().unwrap_or(i64::MIN);
         let waits = self.totals.oldest().is_some_and(|end| end - 1 <= furthest);
@@ -49,13 +50,13 @@ impl World {
         }
     }
 
-    /// Whether people have read of a loss since then.
+    /// Whether the job has reported a loss to users since `since_ms`.
     fn is_told(&self, since_ms: u64) -> bool {
         let mut events = self.cloud.job().into_iter().flat_map(|job| &job.events);
         events.any(|event| event.kind == "LOSS" && event.at_ms >= since_ms)
     }
 
-    /// Why event time may wait for a site.
+    /// The sites that may legitimately hold back the watermark, each with the reason.
     fn excuses(&self) -> BTreeMap<String, &'static str> {
         let why = |place: &Place| {
             if place.is_deleted || !self.streams.contains_key(&place.region) {
@@ -63,14 +64,14 @@ impl World {
             }
             match place.is_connected() {
                 true => place.trouble.as_ref().map(|_| "has no room"),
-                // Otherwise it is given up within the scene.
+                // Otherwise the cloud stops waiting for the site within the scene.
                 false => self.holds.then_some("is away"),
             }
         };
         self.places.iter().filter_map(|place| Some((place.name.clone(), why(place)?))).collect()
     }
 
-    /// What people read in the list of jobs.
+    /// The job's `reason`, as users see it in the job list.
     fn reason(&mut self) -> Result<String, String> {
         match self.cloud.ask(Request::ListJobs, self.now) {
             Ok(Response::Jobs(jobs)) => Ok(jobs.jobs.into_iter().next().map(|job| job.reason).unwrap_or_default()),
@@ -78,7 +79,7 @@ impl World {
         }
     }
 
-    /// A site stands still for want of room, and for no other reason; and not for ever.
+    /// Checks that a site stalls only for lack of disk space, and never forever.
     fn check_sites(&mut self) -> Checked {
         for site in 0..self.places.len() {
             let place = &mut self.places[site];
@@ -99,7 +100,7 @@ impl World {
         Ok(())
     }
 
-    /// Whatever a site still has, and has had time to send, is in a total, or was declared.
+    /// Checks that every row that a site still has, and has had time to send, is in a total or was reported as late or lost.
     pub fn check_all(&mut self) -> Checked {
         for site in 0..self.places.len() {
             let place = &self.places[site];
@@ -118,7 +119,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether its rows are to come.
+    /// Whether the site's rows are expected to arrive.
     fn is_asked(&self, place: &Place) -> bool {
         !place.is_gone && place.revision > 0 && self.streams.contains_key(&place.region)
     }

@@ -1,5 +1,5 @@
-//! Sites dial the cloud, hear what they are to run, and send their rows. The ends of the bridges are the worker's own; what one
-//! says the other hears at once.
+//! Sites connect to the cloud, receive their desired jobs, and send their rows. Both ends of each bridge are the
+//! worker's real state machines; messages between them are delivered immediately.
 
 use super::texts;
 use super::world::{Checked, SITES, World};
@@ -19,18 +19,18 @@ use tokio::sync::watch;
 pub struct Linked {
     link: Link,
     told: watch::Receiver<Told>,
-    /// Of the bridge: the source above, and the number of the call.
+    /// The open bridge connection: the index of the cloud's source, and the session number.
     call: Option<(usize, u64)>,
 }
 
 impl Linked {
-    /// The cloud has told it something since it listened last.
+    /// Whether the cloud has sent an update that the site has not read yet.
     pub fn has_news(&self) -> bool {
         self.told.has_changed().unwrap_or(true)
     }
 }
 
-/// Between the two ends of a bridge.
+/// A message between the two ends of a bridge.
 pub enum Mail {
     Up { source: usize, event: above::Event },
     Down { call: u64, answer: Answer },
@@ -62,7 +62,7 @@ impl World {
         self.call(site)
     }
 
-    /// What the site is to run, as it was told last. It says how it stands.
+    /// The site applies the latest desired state from the cloud, and reports its status.
     pub fn hear(&mut self, site: usize) -> Checked {
         let place = &mut self.places[site];
         let Some(linked) = &mut place.link else { return Ok(()) };
@@ -81,13 +81,13 @@ impl World {
         Ok(())
     }
 
-    /// The site's job starts, from its last checkpoint.
+    /// Starts the site's job from its last checkpoint.
     pub fn start_job(&mut self, site: usize, machine: usize) {
         let (start, place) = (self.unique(), &mut self.places[site]);
         place.machines[machine].start("s", &place.name, start);
     }
 
-    /// The site's report, with the reason that its own judge finds.
+    /// Sends the site's status report, with the stall reason that the site determines itself.
     pub fn say(&mut self, site: usize) {
         let place = &self.places[site];
         let (Some(linked), Some(job)) = (&place.link, self.cloud.job()) else { return };
@@ -119,12 +119,12 @@ impl World {
         self.end_call(site);
         if let Some(Linked { link, .. }) = self.places[site].link.take() {
             let site = self.places[site].name.clone();
-            // The cloud may have noticed it first.
+            // Ignore errors: the cloud may have noticed the disconnect first.
             let _ = self.cloud.ask(Request::SiteLost { site, link }, self.now);
         }
     }
 
-    /// Sites whose job runs call the source that reads them.
+    /// Connects each site whose job runs to the cloud source that reads it.
     pub fn call_all(&mut self) -> Checked {
         (0..SITES).try_for_each(|site| self.call(site))
     }
@@ -161,7 +161,7 @@ impl World {
         self.mail.clear();
     }
 
-    /// The site's end of the bridge hears something, and does what follows.
+    /// Steps the site's end of the bridge with an event, and executes the resulting actions.
     pub fn tell(&mut self, site: usize, event: below::Event) -> Checked {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
@@ -235,7 +235,7 @@ impl World {
         Ok(())
     }
 
-    /// Rows are declared lost: they were at the site, and are no more.
+    /// Handles rows that are reported as lost: the site had them, but no longer does.
     fn lose(&mut self, site: &str, numbers: Range<u64>, rows: u64) -> Checked {
         let site = self.places.iter().position(|place| place.name == site).expect("a site of ours");
         let place = &self.places[site];
@@ -243,7 +243,7 @@ impl World {
         let records: Vec<usize> = records.filter(|record| self.records[*record].is_row).collect();
         self.note(Some(site), format!("{rows} rows are declared lost, records {numbers:?}"));
         self.stats.lost += rows;
-        // Records that say only where event time is count as rows, where the site has deleted them because they were above.
+        // Watermark-only records may count as rows if the site deleted them because the cloud already had them.
         if !(records.len() as u64..=numbers.end - numbers.start).contains(&rows) {
             let what = format!("plant-{site}: {rows} rows are declared lost, and {} are", records.len());
             self.wrong(Some(site), what)?;
@@ -254,7 +254,7 @@ impl World {
             self.wrong(Some(site), format!("plant-{site}: {known} rows that have come are declared lost"))?;
         }
         for record in records {
-            // What it was before counts.
+            // Ignore errors: a record keeps its earlier outcome.
             let _ = self.totals.lose(record);
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! A site's machine: its disk, the log of rows that wait for the cloud, and the end of the bridge that sends them. Room on the
-//! disk is shared as the worker shares it: what sources have taken in, rows for the cloud, checkpoints.
+//! A site's machine: its disk, the log of rows that wait for the cloud, and the sending end of the bridge. The disk
+//! budget is shared as in the real worker: between source input, rows for the cloud, and checkpoints.
 
 use super::world::Bug;
 use ef_proto::wire::generated::bridge::{Span, Start};
@@ -12,58 +12,58 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const MB: u64 = 1 << 20;
-/// Of a site's job.
+/// Size of a checkpoint of a site's job.
 const CHECKPOINT_BYTES: u64 = MB / 2;
-/// `'offline.max-size'` as it is unless it is set.
+/// The default of `'offline.max-size'`.
 const LOG_BYTES: u64 = 1 << 30;
-/// What logs left of a disk, whatever its size, before they shared it.
+/// The fixed amount of disk space that logs leave free under `Bug::LogsFillTheDisk`.
 const LEFT_BEFORE: u64 = 32 * MB;
 
-/// What was measured at the site: rows of a few minutes.
+/// One unit of input at a site: the rows of a few minutes.
 #[derive(Clone, Copy, Debug)]
 pub struct Input {
-    /// The number of its record, in all sites.
+    /// The index of its record, unique across all sites.
     pub record: usize,
     pub bytes: u64,
 }
 
 pub struct Machine {
-    /// Names the start of the coordinator there, and the one before.
+    /// Id of the current start of the site's coordinator; `before` is that of the previous start.
     pub boot: u64,
     pub before: u64,
     pub generation: u64,
     pub starts: Vec<Start>,
     pub sender: Sender,
-    /// Which record each number of the log is.
+    /// The record at each sequence number of the log.
     pub log: Vec<usize>,
     sizes: Vec<u64>,
     book: Book,
-    /// A completed checkpoint of the site holds what is below.
+    /// Sequence numbers below this are covered by a completed checkpoint of the site.
     pub committed: u64,
     released: u64,
-    /// Deleted below to make room.
+    /// Sequence numbers below this were dropped to free disk space.
     pub dropped: u64,
-    /// Records that were no rows.
+    /// Sequence numbers of watermark-only records.
     pub silent: Vec<u64>,
-    /// Another log speaks for the site.
+    /// Whether another copy of the log has fenced this one.
     pub fenced: bool,
-    /// Event time at the site.
+    /// The site's watermark.
     pub watermark: i64,
-    /// What the source has taken in: the job has not read it, or no checkpoint holds it.
+    /// Input that the source has accepted, and that the job has not read or not checkpointed yet.
     inbox: VecDeque<Input>,
     read_bytes: u64,
     total: u64,
-    /// Files of somebody else.
+    /// Bytes used by unrelated files.
     pub others: u64,
     free: Arc<AtomicU64>,
     room: Room,
-    /// Its table gives up the oldest rows when there is no room. Otherwise the job waits.
+    /// Whether the table drops the oldest rows when the disk is full. Otherwise the job waits.
     drops: bool,
     bug: Bug,
 }
 
 impl Machine {
-    /// A new disk, on which nothing has started yet.
+    /// Creates a machine with an empty disk, which has never booted.
     pub fn new(total: u64, drops: bool, bug: Bug) -> Machine {
         let (free, room) = disk(total);
         let size = Size { limit: LOG_BYTES, file_bytes: room.file_bytes(LOG_BYTES) };
@@ -93,8 +93,8 @@ impl Machine {
         }
     }
 
-    /// Another machine with a copy of the disk, and no process. What its sources had taken in is left out: it would be measured
-    /// twice.
+    /// Creates a stopped machine with a copy of the disk. Input accepted by its sources is omitted, because it would be
+    /// counted twice.
     pub fn copy(&self) -> Machine {
         let (free, room) = disk(self.total);
         let mut machine = Machine {
@@ -116,12 +116,12 @@ impl Machine {
         machine
     }
 
-    /// The site's processes start.
+    /// Starts the site's processes with a new boot id.
     pub fn boot(&mut self, chance: u64) {
         (self.before, self.boot) = (self.boot, chance);
     }
 
-    /// The site's job goes on from its last checkpoint.
+    /// Resumes the site's job from its last checkpoint.
     pub fn start(&mut self, stream: &str, site: &str, chance: u64) {
         self.go_back();
         begin(&mut self.starts, chance, self.committed);
@@ -129,7 +129,7 @@ impl Machine {
         self.measure();
     }
 
-    /// What the last checkpoint does not hold is read again.
+    /// Rewinds to the last checkpoint, so that later input is read again.
     fn go_back(&mut self) {
         self.read_bytes = 0;
         let end = self.committed;
@@ -146,7 +146,7 @@ impl Machine {
         self.silent.retain(|record| *record < end);
     }
 
-    /// The oldest record of the log.
+    /// The sequence number of the log's oldest record.
     pub fn first(&self) -> u64 {
         self.book.first()
     }
@@ -174,17 +174,17 @@ impl Machine {
         }
     }
 
-    /// Whether nobody else has filled the disk: what the site itself writes has to leave room for its checkpoints.
+    /// Whether the disk has no unrelated files. The site's own writes must then always leave space for its checkpoints.
     pub fn is_its_own(&self) -> bool {
         self.others == 0
     }
 
-    /// Its table gives up the oldest rows when there is no room.
+    /// Whether the table drops the oldest rows when the disk is full.
     pub fn drops(&self) -> bool {
         self.drops
     }
 
-    /// Somebody else takes all that is left of the disk.
+    /// Fills all free space with unrelated files.
     pub fn fill(&mut self) {
         self.others += self.free();
         self.measure();
@@ -195,7 +195,7 @@ impl Machine {
         self.measure();
     }
 
-    /// False: there is no room, and the broker keeps it.
+    /// Accepts input from the broker. Returns false if there is no space; the broker then retains it.
     pub fn take_in(&mut self, input: Input) -> bool {
         let unread = self.inbox_bytes() - self.read_bytes;
         let left = match self.bug {
@@ -210,18 +210,18 @@ impl Machine {
         fits
     }
 
-    /// The job reads what was taken in, and passes it on to the log. False: it waits for room.
+    /// The job reads the accepted input and appends it to the log. Returns false if it has to wait for disk space.
     pub fn work(&mut self, read: &mut Vec<Input>) -> bool {
         while let Some(input) = self.inbox.front().copied() {
             if !self.write(input, false) {
                 return false;
             }
             self.inbox.pop_front();
-            // Until a checkpoint holds it.
+            // The input stays on disk until a checkpoint covers it.
             self.read_bytes += input.bytes;
             read.push(input);
             self.measure();
-            // More than may be between two checkpoints.
+            // Take a checkpoint when more was read than the budget allows between two checkpoints.
             if self.read_bytes > self.room.between_checkpoints() && !self.checkpoint() {
                 return false;
             }
@@ -229,7 +229,7 @@ impl Machine {
         true
     }
 
-    /// A record goes to the log. False: it waits for room.
+    /// Appends a record to the log. Returns false if it has to wait for disk space.
     fn write(&mut self, Input { record, bytes }: Input, at_barrier: bool) -> bool {
         let mut takes_kept = false;
         loop {
@@ -263,7 +263,7 @@ impl Machine {
         true
     }
 
-    /// Event time at the site, as a record without a row.
+    /// Appends a watermark-only record to the log.
     pub fn write_time(&mut self, record: usize) -> bool {
         let number = self.book.next();
         let is_written = self.write(Input { record, bytes: 64 }, true);
@@ -271,7 +271,7 @@ impl Machine {
         is_written
     }
 
-    /// A checkpoint of the site. False: the disk has no room for it.
+    /// Takes a checkpoint of the site. Returns false if the disk has no space for it.
     pub fn checkpoint(&mut self) -> bool {
         if self.free() < CHECKPOINT_BYTES {
             return false;
@@ -281,7 +281,7 @@ impl Machine {
         true
     }
 
-    /// No record below is asked for any more.
+    /// Releases the records below `next`, which the cloud will not request again.
     pub fn release(&mut self, next: u64) {
         self.released = self.released.max(next);
         self.floor(next);
@@ -300,29 +300,29 @@ impl Machine {
         self.floor(end);
     }
 
-    /// Dropped records that were no rows.
+    /// The ranges of dropped records that were watermark-only.
     pub fn silent_spans(&self) -> Vec<Span> {
         let dropped = self.silent.iter().filter(|record| **record < self.dropped);
         dropped.map(|record| Span { from: *record, to: record + 1 }).collect()
     }
 
-    /// For people, as the worker says it.
+    /// Describes the lack of disk space, in the real worker's words.
     pub fn shortage(&self) -> String {
         self.room.shortage()
     }
 
-    /// What is taken in and not read.
+    /// Whether there is accepted input that the job has not read.
     pub fn waits(&self) -> bool {
         !self.inbox.is_empty()
     }
 
-    /// All that would be gone with the disk.
+    /// The accepted input that would be lost with the disk.
     pub fn inbox(&self) -> impl Iterator<Item = &Input> {
         self.inbox.iter()
     }
 }
 
-/// Until the job starts.
+/// A placeholder sender, used until the job starts.
 fn nobody() -> Sender {
     Sender::new("", "", 0, vec![Start { id: 0, from: 0 }], 0)
 }

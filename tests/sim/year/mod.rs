@@ -1,12 +1,12 @@
-//! A year of a fleet in a few seconds: two hundred sites that are away for weeks, with full, replaced and copied disks and wrong
-//! clocks; new texts, deleted sites, and a cloud that goes back to a copy of its data. The rules are the product's own:
-//! coordinator, planner, both ends of the bridges, event time, room on disks, and the judge of reasons.
+//! Simulates a year of a fleet in a few seconds: two hundred sites that are offline for weeks, with full, replaced and
+//! cloned disks and wrong clocks; new revisions, deleted sites, and a cloud that is restored from a backup. It runs the
+//! product's real logic: coordinator, planner, both ends of the bridges, watermarks, disk budgets, and stall reasons.
 //!
-//! After each day nobody waits for somebody who is gone, and who waits says for whom. In the end each row is in one
-//! total, or was declared late or lost.
+//! After each day, nothing may wait for a site that is gone, and a stalled job must name the site that it waits for. In
+//! the end each row is in one total, or was reported as late or lost.
 //!
-//! `EDGEFLOW_SIM_YEARS` years are run (and `EDGEFLOW_SIM_FROM` is the first); `EDGEFLOW_YEAR` runs one of them to
-//! its end and tells all of it. A year that fails is repeated without most of what happened in it, and told with the rest.
+//! `EDGEFLOW_SIM_YEARS` years are run, starting at `EDGEFLOW_SIM_FROM`; `EDGEFLOW_YEAR` runs one year to its end and
+//! prints its whole trace. A failing year is shrunk to a few faults, and the trace of the shrunk year is printed.
 
 mod above;
 mod cloud;
@@ -25,10 +25,10 @@ use faults::{DAY_MS, Fault, What, Year, draw};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use world::{Bug, Line, Stats, World};
 
-/// One in which event time waits for every site, and one in which it does not.
+/// Default number of years: one in which the watermark waits for every site, and one in which it does not.
 const YEARS: u64 = 2;
 
-/// How often a year that has failed is repeated to find what matters, and how many lines are told of it.
+/// Maximum number of reruns to shrink a failed year. `LINES` is the number of trace lines printed.
 const REPEATS: usize = 40;
 const LINES: usize = 40;
 
@@ -53,12 +53,12 @@ fn played(world: &mut World) -> Result<Stats, Failure> {
     }
 }
 
-/// The kind of a failure: its words without names and numbers.
+/// Classifies a failure by its message without names and numbers.
 fn kind(message: &str) -> String {
     message.chars().filter(char::is_ascii_alphabetic).take(60).collect()
 }
 
-/// The same failure with as few faults as can be found soon.
+/// Shrinks a year to as few faults as possible within `REPEATS` runs, while keeping the same failure.
 fn shortened(mut year: Year, mut failure: Failure) -> Failure {
     let mut part = year.faults.len().div_ceil(2);
     let mut repeats = 0;
@@ -78,7 +78,7 @@ fn shortened(mut year: Year, mut failure: Failure) -> Failure {
     failure
 }
 
-/// What happened to the sites that the failure names, and to all.
+/// Formats a failure with the trace lines of the sites that it names, and those that concern all sites.
 fn told(Failure { message, lines }: &Failure) -> String {
     let words: Vec<&str> = message.split(|letter: char| !letter.is_alphanumeric() && letter != '-').collect();
     let is_named = |site: usize| words.contains(&format!("plant-{site}").as_str());
@@ -119,7 +119,7 @@ fn fleet_that_is_left_alone_loses_nothing_and_waits_for_nobody_who_is_gone() {
     }
 }
 
-/// Some days with these faults: the day on which each begins, its site, what it is, and for how many days.
+/// A scenario of `days` days with these faults, each given as (start day, site, kind, duration in days).
 fn days(seed: u64, days: u64, faults: &[(u64, usize, What, u64)]) -> Year {
     let fault = |(at, site, what, lasts): &(u64, usize, What, u64)| Fault {
         at_ms: at * DAY_MS,
@@ -130,7 +130,7 @@ fn days(seed: u64, days: u64, faults: &[(u64, usize, What, u64)]) -> Year {
     Year { seed, days, faults: faults.iter().map(fault).collect() }
 }
 
-/// Two months with these faults go well, and the bug shows itself in them by these words.
+/// Asserts that two months with these faults pass without `bug`, and with it fail with a message that contains `expected`.
 fn is_found(bug: Bug, faults: &[(u64, usize, What, u64)], expected: &str) {
     let year = days(2, 60, faults);
     if let Err(failure) = run(year.clone(), Bug::None) {
@@ -146,27 +146,27 @@ fn table_without_sites_that_holds_back_the_others_is_found() {
     is_found(Bug::EmptyTableHolds, &region_is_closed, "and nobody is away");
 }
 
-/// What its broker has kept meanwhile is more than the disk holds.
+/// The backlog at the site's broker is larger than its disk.
 #[test]
-fn site_that_was_away_for_long_goes_on_soon() {
+fn long_offline_site_resumes_soon() {
     if let Err(failure) = run(days(101, 80, &[(9, 0, What::Away, 35)]), Bug::None) {
         panic!("{}", told(&failure));
     }
 }
 
 #[test]
-fn open_windows_that_a_new_text_forgets_are_found() {
+fn open_windows_lost_by_a_new_revision_are_found() {
     let text_while_one_is_away = [(2, 3, What::Away, 10), (6, 0, What::NewText, 0)];
     is_found(Bug::StateByIdAlone, &text_while_one_is_away, "rows of open windows, and nobody is told");
 }
 
-/// The first site has rows nearly always.
+/// Uses the first site, which almost always has rows.
 #[test]
 fn logs_that_fill_a_small_disk_are_found() {
     is_found(Bug::LogsFillTheDisk, &[(2, 0, What::Away, 25)], "stands still");
 }
 
-/// Each copy has deleted what was above already.
+/// Each copy of the disk has deleted the rows that the cloud already had.
 #[test]
 fn rows_of_copied_disks_that_are_asked_for_again_are_found() {
     is_found(Bug::ForgetsCopies, &[(3, 0, What::TwoDisks, 10)], "rows that have come are declared lost");

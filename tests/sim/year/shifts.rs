@@ -1,4 +1,4 @@
-//! What happens at the sites themselves: rows are measured, taken in, and passed on as far as the disk has room.
+//! The work at the sites: rows are generated, accepted, and forwarded as far as disk space allows.
 
 use super::machine::{Input, Machine};
 use super::texts::WINDOW_MS;
@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 const MB: u64 = 1 << 20;
 
 impl World {
-    /// Copies of a disk take turns, and a job that has failed starts again.
+    /// Switches between cloned machines, and restarts jobs that were fenced.
     pub fn take_turns(&mut self) -> Checked {
         for site in (0..SITES).filter(|site| !self.places[*site].is_gone).collect::<Vec<_>>() {
             if self.places[site].machines.len() > 1 {
@@ -32,7 +32,7 @@ impl World {
         Ok(())
     }
 
-    /// Some sites have rows. Five of them have some nearly always.
+    /// Generates rows at some sites. Five sites almost always get some.
     pub fn produce(&mut self) -> Checked {
         let mut chance = self.chance(self.scene);
         let busy = (0..SITES).step_by(SITES / 5);
@@ -50,7 +50,7 @@ impl World {
         self.work_on()
     }
 
-    /// Sites with something to read or to mend do so.
+    /// Runs the sites that have input to read or a stall to recover from.
     pub fn work_on(&mut self) -> Checked {
         for site in 0..SITES {
             let place = &self.places[site];
@@ -63,14 +63,14 @@ impl World {
         Ok(())
     }
 
-    /// New rows at the broker of each machine.
+    /// Adds new rows to the broker of each of the site's machines.
     fn measure(&mut self, site: usize, rows: u64) {
         let place = &mut self.places[site];
         let clock_ms = self.now as i64 + place.clock_ms;
         if place.clock_ms > 0 {
             self.ahead_ms = self.ahead_ms.max(clock_ms + WINDOW_MS);
         }
-        // Event time does not wait for a second machine of the same name.
+        // The watermark does not wait for a second machine with the same name.
         let may_be_late = place.clock_ms < 0 || place.machines.len() > 1;
         for machine in 0..place.machines.len() {
             for row in 0..rows as i64 {
@@ -83,11 +83,11 @@ impl World {
         }
     }
 
-    /// The site's job takes in what is at the broker, reads it, and passes it on, as far as there is room.
+    /// The site's job accepts the broker's rows, reads them, and forwards them, as far as disk space allows.
     pub fn work(&mut self, site: usize) -> Checked {
         let place = &mut self.places[site];
         if place.revision == 0 {
-            return Ok(()); // it has no job yet
+            return Ok(()); // the site has no job yet
         }
         let mut stands = false;
         for (at, machine) in place.machines.iter_mut().enumerate() {

@@ -1,4 +1,4 @@
-//! The texts of the fleet's job, and what the real planner makes of them.
+//! The SQL revisions of the fleet's job, planned by the real planner.
 
 use super::cloud::STATE;
 use ef_coordinator::access::Caller;
@@ -13,10 +13,10 @@ use ef_proto::wire::generated::control::SubmitRequest;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Factories of a region have a table of their own. So many sites are in each; the last two can lose all of theirs.
+/// The regions and their numbers of sites. Each region has its own table; the last two are small enough to lose all their sites.
 pub const REGIONS: [(&str, usize); 4] = [("north", 148), ("south", 48), ("west", 3), ("east", 1)];
 
-/// In which region a site is.
+/// The index of a site's region.
 pub fn region_of(site: usize) -> usize {
     let ends = REGIONS.iter().scan(0, |end, (_, sites)| {
         *end += sites;
@@ -25,18 +25,18 @@ pub fn region_of(site: usize) -> usize {
     ends.take_while(|end| *end <= site).count()
 }
 
-/// The window over all readings.
+/// Size of the window over all readings.
 pub const WINDOW_MS: i64 = 3_600_000;
 
-/// How many texts there are: another aggregate, another filter, and one region more.
+/// Number of revisions. After the first they add an aggregate, a filter, and a region.
 pub const TEXTS: usize = 4;
 
-/// A region has its sites in a text from its first one on.
+/// Whether a revision reads a region. Only the last revision reads the last region.
 pub fn reads(text: usize, region: usize) -> bool {
     region < 3 || text == 3
 }
 
-/// `holds`: event time waits for every site that is not deleted. Otherwise 20 seconds at most.
+/// The SQL of a revision. `holds`: the watermark waits for every site that is not deleted; otherwise for at most 20 seconds.
 pub fn sql(text: usize, holds: bool) -> String {
     let hold = if holds { "" } else { "'offline.max-hold' = '20 s', " };
     let mut sql = format!(
@@ -69,7 +69,7 @@ pub fn sql(text: usize, holds: bool) -> String {
     )
 }
 
-/// The drivers of texts wait for threads, never for time.
+/// Blocks on a planning future. These wait only for threads, never for timers.
 fn wait<T>(work: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.expect("a runtime without I/O").block_on(work)
@@ -110,7 +110,7 @@ pub fn replace(
     wait(texts::replace(id, stores, place, job, request, manifest, division(meta, cut)))
 }
 
-/// What a site says of itself.
+/// The labels of a site in `region`.
 pub fn labels(region: usize) -> BTreeMap<String, String> {
     BTreeMap::from([("region".to_string(), REGIONS[region].0.to_string())])
 }

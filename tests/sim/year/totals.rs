@@ -1,41 +1,41 @@
-//! What becomes of each row in the cloud: counted in its window, late, or declared lost; once. All of it can be taken back to an
-//! earlier checkpoint.
+//! Tracks the single outcome of each row in the cloud: counted in its window, late, or reported as lost. All of it can
+//! be rolled back to an earlier checkpoint.
 
 use super::texts::WINDOW_MS;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// In the window that ends there.
+    /// Counted in the window with this end time.
     Counted(i64),
-    /// Its window was over.
+    /// The row's window had already closed.
     Late,
-    /// The cloud has said that the site no longer had it.
+    /// The cloud has reported that the site no longer had the row.
     Lost,
-    /// It was in a window that was open when the text changed, and is in no total.
+    /// The row was in a window that was open when the SQL changed, and is in no total.
     Dropped,
 }
 
 enum Entry {
     Row(usize),
     Fired(i64, Vec<usize>),
-    /// Open windows that nobody went on with.
+    /// Open windows whose state was not restored.
     Dropped(BTreeMap<i64, Vec<usize>>),
-    /// Event time until then.
+    /// The watermark advanced from this value.
     Reached(i64),
 }
 
 #[derive(Default)]
 pub struct Totals {
     history: Vec<Entry>,
-    /// By record.
+    /// The outcome of each record, by index.
     pub fates: Vec<Option<Fate>>,
     open: BTreeMap<i64, Vec<usize>>,
     reached: Option<i64>,
 }
 
 impl Totals {
-    /// Err: it has had another fate before.
+    /// Sets a record's outcome. Fails with the previous outcome if it already has one.
     fn put(&mut self, record: usize, fate: Fate) -> Result<(), Fate> {
         if self.fates.len() <= record {
             self.fates.resize(record + 1, None);
@@ -48,7 +48,7 @@ impl Totals {
         Ok(())
     }
 
-    /// A row of this event time has come.
+    /// Adds a row with this event time.
     pub fn add(&mut self, record: usize, time_ms: i64) -> Result<Fate, Fate> {
         let end = (time_ms.div_euclid(WINDOW_MS) + 1) * WINDOW_MS;
         if self.reached.is_some_and(|reached| reached >= end - 1) {
@@ -63,7 +63,7 @@ impl Totals {
         self.put(record, Fate::Lost)
     }
 
-    /// Event time has come to here.
+    /// Advances the watermark and fires the windows that it closes.
     pub fn reach(&mut self, watermark: i64) {
         if watermark <= self.reached.unwrap_or(i64::MIN) {
             return;
@@ -80,17 +80,17 @@ impl Totals {
         self.reached
     }
 
-    /// The end of the oldest window that waits.
+    /// The end of the oldest open window.
     pub fn oldest(&self) -> Option<i64> {
         self.open.keys().next().copied()
     }
 
-    /// Windows and rows that a job holds now.
+    /// The number of open windows, and of the rows in them.
     pub fn held(&self) -> (usize, usize) {
         (self.open.len(), self.open.values().map(Vec::len).sum())
     }
 
-    /// The state of the windows is not gone on with. How many rows that costs.
+    /// Drops the state of all open windows, and returns the number of rows lost.
     pub fn drop_open(&mut self) -> usize {
         let open = std::mem::take(&mut self.open);
         let rows: Vec<usize> = open.values().flatten().copied().collect();
@@ -99,12 +99,12 @@ impl Totals {
         rows.len()
     }
 
-    /// For a checkpoint.
+    /// The length of the history, which a checkpoint stores.
     pub fn length(&self) -> usize {
         self.history.len()
     }
 
-    /// As it was at that length.
+    /// Rolls the history back to `length` entries.
     pub fn go_back(&mut self, length: usize) {
         while self.history.len() > length {
             match self.history.pop().expect("it is longer") {
@@ -112,7 +112,7 @@ impl Totals {
                     if let Some(Fate::Counted(end)) = self.fates[record].take()
                         && let Some(rows) = self.open.get_mut(&end)
                     {
-                        // The last that came goes first.
+                        // Rows are undone in reverse order of arrival.
                         rows.pop();
                         if rows.is_empty() {
                             self.open.remove(&end);

@@ -1,5 +1,5 @@
-//! Two hundred sites and a cloud for a year. Each day has one scene: faults begin and end, some sites have rows, links carry
-//! them, and the cloud has half a minute to work. Nothing happens between two scenes.
+//! Simulates two hundred sites and a cloud for a year. Each day is one scene: faults begin and end, some sites get
+//! rows, links carry them, and the cloud runs for half a minute. Nothing happens between two scenes.
 
 use super::above::{Above, Snapshots, Source};
 use super::cloud::Cloud;
@@ -28,62 +28,64 @@ pub const START_MS: u64 = 1_767_225_600_000;
 const SCENE_MS: u64 = DAY_MS;
 const MB: u64 = 1 << 20;
 
-/// The cloud looks at its sites and takes a checkpoint so often in a scene. A site that is away is given up meanwhile.
+/// Number of times per scene that the cloud checks its sites and takes a checkpoint. That is long enough to stop
+/// waiting for an offline site.
 const ROUNDS: u64 = 3;
 const ROUND_MS: u64 = 10_000;
 
-/// After the year there are no more faults and no new rows, and all that waits has so many scenes to arrive.
+/// Number of scenes after the year, without faults or new rows, within which all backlogs must arrive.
 const LAST_SCENES: u64 = 20;
-/// For so many scenes after a change of the whole job nothing is judged.
+/// Number of scenes after a change of the whole job during which no invariants are checked.
 pub const CHANGES: u64 = 3;
 
 pub type Checked = Result<(), String>;
 
-/// What the year must find.
+/// A deliberate bug that the year simulation must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
     None,
-    /// A table without sites holds back the others for ever.
+    /// A table without sites holds back the watermark forever.
     EmptyTableHolds,
-    /// State is found by the ids of operators alone, so that another aggregate costs the open windows.
+    /// State is found by operator id alone, so that adding an aggregate loses the open windows.
     StateByIdAlone,
-    /// Logs leave 32 MB of a disk whatever its size, and what sources take in leaves nothing.
+    /// Logs leave 32 MB of a disk free whatever its size, and source input leaves nothing free.
     LogsFillTheDisk,
-    /// What was read of a log is forgotten when another copy of it goes on at the same number.
+    /// The read position in a log is forgotten when another copy of the log resumes at the same sequence number.
     ForgetsCopies,
 }
 
-/// What a site has written: a row, or only where event time is.
+/// A record in a site's log: a row, or only a watermark.
 #[derive(Clone, Copy, Debug)]
 pub struct Record {
     pub is_row: bool,
     pub time_ms: i64,
     pub says: Time,
-    /// When it was measured.
+    /// The scene in which the record was generated.
     pub scene: u64,
-    /// It may be late whoever waits: it waited for room at its site, the clock there was behind, or two machines had its name.
+    /// Whether the row may be late even if the watermark waits for all sites: it waited for disk space, its site's
+    /// clock was behind, or two machines had the site's name.
     pub may_be_late: bool,
 }
 
 pub struct Place {
     pub name: String,
     pub region: usize,
-    /// Several: copies that take turns at the link.
+    /// The site's machines. If there are several, they are clones that take turns on the link.
     pub machines: Vec<Machine>,
     pub at: usize,
     pub link: Option<Linked>,
-    /// Faults that keep it from its link.
+    /// Number of active faults that cut the site's link.
     pub cuts: u32,
     pub is_gone: bool,
     pub is_deleted: bool,
     pub clock_ms: i64,
-    /// Of the text that it runs.
+    /// The job revision that the site runs.
     pub revision: u32,
-    /// What was measured, and is still at the broker: by machine.
+    /// Generated input that is still at the broker, with the index of its machine.
     pub broker: VecDeque<(usize, Input)>,
-    /// Since when it does not do its work, and why.
+    /// If the site is stalled: since when, and why.
     pub trouble: Option<(u64, String)>,
-    /// For so many scenes nothing has been in its way, and it has not gone on.
+    /// Number of scenes for which the site has stayed stalled although nothing blocks it.
     pub recovers: u64,
     pub image: Option<Machine>,
 }
@@ -94,7 +96,7 @@ impl Place {
     }
 }
 
-/// What happened, for people. `site`: None: it concerns all.
+/// One line of the human-readable trace. `site` is None if it concerns all sites.
 pub struct Line {
     pub at_ms: u64,
     pub site: Option<usize>,
@@ -117,12 +119,12 @@ pub struct Stats {
 pub struct World {
     pub now: u64,
     pub year: Year,
-    /// Event time waits for every site that is not deleted.
+    /// Whether the watermark waits for every site that is not deleted.
     pub holds: bool,
     pub bug: Bug,
     pub cloud: Cloud,
     pub above: Option<Above>,
-    /// By region: the source above that reads it.
+    /// For each region, the index of the cloud's source that reads it.
     pub streams: BTreeMap<usize, usize>,
     pub snapshots: Snapshots,
     pub places: Vec<Place>,
@@ -132,21 +134,21 @@ pub struct World {
     pub last_call: u64,
     pub starts: u64,
     pub mail: VecDeque<Mail>,
-    /// Faults under way, by their number, and when they end.
+    /// The active faults, each as its end time and index.
     pub ends: Vec<(u64, usize)>,
     pub backups: BTreeMap<usize, Backup>,
     pub text: usize,
     pub wants_text: bool,
-    /// Rows of open windows that a text has cost, and when.
+    /// When a new revision dropped open windows, and how many rows they had, until the loss is reported.
     pub untold: Option<(u64, usize)>,
-    /// Nothing new comes.
+    /// Whether the year has ended, so that no new rows are generated.
     pub is_over: bool,
     pub scene: u64,
     pub calm_from: u64,
-    /// The latest time that a clock has shown which was ahead.
+    /// The latest time shown by any clock that was ahead.
     pub ahead_ms: i64,
     pub lines: Vec<Line>,
-    /// It is played to its end, whatever is wrong.
+    /// Whether to run to the end despite failed checks.
     pub goes_on: bool,
     pub stats: Stats,
 }
@@ -214,19 +216,19 @@ impl World {
         self.lines.push(Line { at_ms: self.now - START_MS, site, words: words.into() });
     }
 
-    /// Something is wrong.
+    /// Records a failed check, and returns an error unless the run is to continue regardless.
     pub fn wrong(&mut self, site: Option<usize>, what: String) -> Checked {
         self.stats.wrong += 1;
         self.note(site, format!("WRONG: {what}"));
         if self.goes_on { Ok(()) } else { Err(what) }
     }
 
-    /// Chance that does not depend on what other faults there are.
+    /// A random number generator that is independent of the other faults, so that shrinking does not change it.
     pub fn chance(&self, what: u64) -> SmallRng {
         SmallRng::seed_from_u64(self.year.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ what)
     }
 
-    /// A number that no other start has.
+    /// A unique id for a boot or a job start.
     pub fn unique(&mut self) -> u64 {
         self.starts += 1;
         self.chance(self.starts << 32).random()
@@ -249,7 +251,7 @@ impl World {
             }
             self.play(at_ms)?;
         }
-        // People mend what can be mended.
+        // Users fix all remaining faults.
         self.end_faults(u64::MAX)?;
         (self.calm_from, self.is_over) = (self.scene + CHANGES, true);
         for _ in 0..LAST_SCENES {
@@ -258,7 +260,7 @@ impl World {
         self.check_all()
     }
 
-    /// All rows of a scene are in one window.
+    /// The start time of the next scene. All rows of a scene fall into one window.
     fn next_scene_ms(&self) -> u64 {
         START_MS + (self.scene + 1) * SCENE_MS
     }
@@ -282,7 +284,7 @@ impl World {
         self.judge()
     }
 
-    // The cloud.
+    // The following methods drive the cloud.
 
     fn look(&mut self) {
         let (now, cloud) = (self.now as i64, &self.cloud);
@@ -298,7 +300,7 @@ impl World {
         self.serve()
     }
 
-    /// The worker does what it is told to, and sites hear what is new.
+    /// The cloud's worker executes its pending commands, and sites receive their updates.
     pub fn serve(&mut self) -> Checked {
         let mut is_new = false;
         while let Some((deployment, command)) = self.cloud.orders.pop_front() {
@@ -360,7 +362,7 @@ impl World {
     }
 
     fn snapshot(&mut self, epoch: Epoch) -> Vec<Event> {
-        // No checkpoint that is kept has older ones.
+        // Drop the snapshots that are older than the oldest retained checkpoint.
         let kept = self.cloud.store.keys().next().copied().unwrap_or_default();
         self.snapshots.retain(|epoch, _| *epoch >= kept);
         let Some(above) = &mut self.above else { return Vec::new() };
@@ -378,7 +380,7 @@ impl World {
         Ok(said)
     }
 
-    /// Which source reads the sites of a region, as the job's division says.
+    /// Finds the source that reads each region's sites, according to the job's division among tiers.
     fn find_streams(&mut self) {
         self.streams.clear();
         let (Some(above), Some(job)) = (&self.above, self.cloud.job()) else { return };
@@ -415,7 +417,7 @@ impl World {
         }
     }
 
-    /// The cloud reads all that has come.
+    /// The cloud reads all records that have arrived.
     fn read(&mut self) -> Checked {
         let now = self.now as i64;
         for at in 0..self.above.as_ref().map_or(0, |above| above.sources.len()) {

@@ -1,6 +1,6 @@
-//! Batches on the wire: Arrow IPC record batch messages without their schema, which both sides know from the plan.
+//! Encodes batches for the network as Arrow IPC record batch messages without their schema, which both sides know from the plan.
 //!
-//! Encoding copies each batch once, into its body. Decoding copies only buffers that have come to lie unaligned, and
+//! Encoding copies each batch once, into its body. Decoding copies only unaligned buffers, and
 //! trusts nothing: counts, lengths and sizes are checked before Arrow sees them, since Arrow asserts some of them.
 
 use crate::error::{Code, Context, Error, Result};
@@ -20,7 +20,7 @@ const DECODED_BYTES_MAX: u64 = 1 << 30;
 /// Each buffer of a body starts at a multiple of this many bytes, enough for Arrow's widest numbers.
 const ALIGNMENT: usize = 16;
 
-/// The fastest level: a slow link gains more from a fast sender than from the last percent of compression.
+/// The fastest zstd level: a slow link gains more from a fast sender than from the last percent of compression.
 const ZSTD_LEVEL: i32 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -49,8 +49,8 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// Refuses a schema with types that `ef_proto::schema` does not know: views and dictionaries would need other
-    /// messages.
+    /// Creates an encoder. Rejects types that `ef_proto::schema` does not have: views and dictionaries would need other
+    /// IPC messages.
     pub fn new(schema: SchemaRef, compression: Compression) -> Result<Encoder> {
         check_types(schema.fields())?;
         let codec = match compression {
@@ -87,8 +87,7 @@ impl Encoder {
         Ok(Payload { metadata: data.ipc_message.into(), body: data.arrow_data.into() })
     }
 
-    /// The receiver decodes by the plan's types, so other types must be refused here: they could be read as something
-    /// else.
+    /// Checks that the batch has the plan's types. The receiver decodes with those types, and could misinterpret any others.
     fn check(&self, batch: &RecordBatch) -> Result<()> {
         let schema = batch.schema_ref();
         let (found, wanted) = (schema.fields(), self.schema.fields());
@@ -129,7 +128,7 @@ enum Buffers<'a> {
     Columns(&'a Fields),
 }
 
-/// None for a type that cannot be sent.
+/// The buffer layout of a type; None if the type cannot be sent.
 fn buffers(ty: &DataType) -> Option<Buffers<'_>> {
     Some(match ty {
         DataType::Null => Buffers::None,
@@ -155,7 +154,7 @@ fn buffers(ty: &DataType) -> Option<Buffers<'_>> {
 fn check_types(fields: &Fields) -> Result<()> {
     match fields.iter().find(|field| !travels(field.data_type())) {
         Some(field) => Err(Error::invalid(format!(
-            "column `{}` of type {} cannot be sent to another worker; the types of SQL can",
+            "column `{}` of type {} cannot be sent to another worker; only SQL types can",
             field.name(),
             field.data_type()
         ))),
@@ -180,7 +179,7 @@ pub fn decode(schema: &SchemaRef, payload: Payload) -> std::result::Result<Recor
     if message.version() != version {
         return Err(format!("an Arrow message of version {:?}; V5 is accepted", message.version()));
     }
-    let batch = message.header_as_record_batch().ok_or("an Arrow message that is no record batch")?;
+    let batch = message.header_as_record_batch().ok_or("an Arrow message that is not a record batch")?;
     Shape::check(schema.fields(), &batch, &payload.body)?;
     let body = Buffer::from(payload.body);
     let dictionaries = HashMap::new();
@@ -190,7 +189,7 @@ pub fn decode(schema: &SchemaRef, payload: Payload) -> std::result::Result<Recor
         .map_err(|e| format!("not a batch of the edge's schema: {e}"))
 }
 
-/// Walks through the nodes and buffers of a message in the order of the schema, as Arrow does.
+/// Validates the nodes and buffers of a message, visiting them in schema order as Arrow does.
 struct Shape<'a> {
     nodes: std::vec::IntoIter<(i64, i64)>,
     /// Offset and length of each buffer in the body.
@@ -248,7 +247,7 @@ impl Shape<'_> {
 
     fn offsets(&mut self) -> std::result::Result<(), String> {
         let size = self.buffer()?;
-        // Arrow reads the buffer as numbers before it checks them.
+        // Arrow reinterprets the buffer as `i32` values before it validates them.
         if size.is_multiple_of(size_of::<i32>() as u64) { Ok(()) } else { Err(format!("offsets of {size} bytes")) }
     }
 

@@ -1,4 +1,4 @@
-//! `'connector' = 'datagen'`: rows made column by column. A value depends only on the seed, the column's name and the
+//! `'connector' = 'datagen'`: generates rows column by column. A value depends only on the seed, the column's name and the
 //! row number, except for times that are relative to the clock (`DatagenField::Past`).
 
 use super::generate::{Clock, Generator, Rows, below, random, unit};
@@ -22,7 +22,7 @@ use std::sync::Arc;
 const NESTED_TEXT: u32 = 100;
 const MILLIS_PER_DAY: i64 = 86_400_000;
 
-/// Opens one subtask; `clock` is the processing clock, ms since the epoch.
+/// Opens one source subtask. `clock` returns the processing time in milliseconds since the epoch.
 pub fn source(
     spec: &Datagen,
     physical: &Schema,
@@ -189,13 +189,13 @@ impl Column {
         }
     }
 
-    /// From microseconds since the epoch.
+    /// Builds a date or time column from microseconds since the epoch.
     fn times(&self, rows: &Range<u64>, nulls: Option<NullBuffer>, micros: impl Fn(u64) -> i128) -> Result<ArrayRef> {
         times(&self.ty, rows.clone().map(micros), nulls).ok_or_else(|| self.unfit())
     }
 
     fn unfit(&self) -> Error {
-        let what = format!("datagen cannot make column `{}` of type {} as the plan says", self.name, self.ty);
+        let what = format!("datagen cannot generate column `{}` of type {} as the plan specifies", self.name, self.ty);
         Error::new(Code::Internal, what)
     }
 }
@@ -214,7 +214,7 @@ fn decimal(values: Vec<i128>, nulls: Option<NullBuffer>, precision: u8, scale: i
     Ok(Arc::new(array.internal(|| "datagen decimal".to_owned())?))
 }
 
-/// None: the type is not a time.
+/// Converts microseconds since the epoch to an array of type `ty`; None if that is not a date or time type.
 fn times(ty: &DataType, micros: impl Iterator<Item = i128>, nulls: Option<NullBuffer>) -> Option<ArrayRef> {
     fn stamps<T: ArrowTimestampType>(values: Vec<i64>, nulls: Option<NullBuffer>, zone: bool) -> ArrayRef {
         let array = PrimitiveArray::<T>::new(values.into(), nulls);
@@ -280,7 +280,7 @@ fn binaries(bits: &[u64], length: u32, nulls: Option<NullBuffer>) -> ArrayRef {
     Arc::new(builder.finish())
 }
 
-/// Values of any type over its whole range, one for each number.
+/// Generates one random value of any type for each of `numbers`, over the type's whole range.
 fn any(
     ty: &DataType,
     seed: u64,
@@ -289,7 +289,7 @@ fn any(
     now_ms: i64,
     nulls: Option<NullBuffer>,
 ) -> Result<ArrayRef> {
-    // Number n has the elements from n * length on.
+    // The elements of value n are numbered from n * length.
     let elements = || -> Vec<u64> {
         let length = length as u64;
         numbers.iter().flat_map(|n| (0..length).map(move |i| n.wrapping_mul(length).wrapping_add(i))).collect()
@@ -349,7 +349,7 @@ fn any(
             Arc::new(map.internal(|| "datagen map".to_owned())?)
         }
         DataType::Interval => {
-            return Err(Error::new(Code::Internal, "datagen cannot make a column of type INTERVAL"));
+            return Err(Error::new(Code::Internal, "datagen cannot generate a column of type INTERVAL"));
         }
     })
 }

@@ -1,4 +1,4 @@
-//! The faults themselves: how each begins, goes on and ends.
+//! How each fault is injected, advanced and healed.
 
 use super::Driver;
 use crate::cluster::Who;
@@ -17,20 +17,20 @@ pub struct Active {
 
 pub enum Doing {
     Until(Instant),
-    /// The coordinator, which has so long to be ready; when it is started again if it has ended at its start.
+    /// The coordinator is starting and must be ready by `limit`. If it exits during startup, it is restarted at `again`.
     Starting {
         limit: Instant,
         again: Instant,
     },
-    /// The broker, until it serves again.
+    /// Waiting until the broker serves requests again.
     Serving,
     Rescaling(Call),
     Stopping(Call),
     Submitting(Call),
-    /// And then away for so long.
+    /// The worker is being drained, and then stays cordoned for this long.
     Draining(Call, Duration),
     Returning(Call),
-    /// The first call begins it, the next one ends it.
+    /// The first command begins the root certificate's rotation; the next one completes it.
     Replacing(Call),
     Replaced(Call),
 }
@@ -90,7 +90,7 @@ impl Driver<'_> {
         Ok(())
     }
 
-    /// False: it is over.
+    /// Advances an active fault. Returns false once the fault is over.
     pub(super) fn goes_on(&mut self, active: &mut Active, now: Instant) -> Result<bool, Failure> {
         let fault = active.fault;
         let call = match &mut active.doing {
@@ -118,7 +118,7 @@ impl Driver<'_> {
             (Doing::Rescaling(_), Some(_)) => Ok(false),
             (Doing::Rescaling(_), None) => Ok(!self.is_rescaled(fault)),
             (Doing::Stopping(_), _) => {
-                // Also where the answer was lost; then the command goes on to fail until the savepoint is there.
+                // Check even after a failure: if the response was lost, the retries keep failing until the savepoint appears.
                 if let Some(savepoint) = self.savepoint_of_stopped() {
                     active.doing = Doing::Submitting(self.submission(fault, &savepoint, now));
                 }
@@ -175,8 +175,8 @@ impl Driver<'_> {
         Ok(false)
     }
 
-    /// The coordinator is not ready yet. One that ends at its start, because the store is away just then, is started
-    /// again after a moment, as a service manager would.
+    /// Whether the coordinator is still starting. If it exits during startup because the store is down, it is restarted
+    /// after a moment, as a service manager would do.
     fn is_starting(&mut self, limit: Instant, again: &mut Instant, now: Instant) -> Result<bool, Failure> {
         if self.cluster.is_ready(Who::Coordinator) {
             return Ok(false);
@@ -192,14 +192,14 @@ impl Driver<'_> {
         Ok(true)
     }
 
-    /// The answer may have been lost.
+    /// Whether the rescale took effect; the command's response may have been lost.
     fn is_rescaled(&self, fault: Fault) -> bool {
         let Fault::Rescale(to) = fault else { return false };
         let known = !self.is_hit(Target::Coordinator);
         known && self.cluster.job(&self.newest_job()).is_some_and(|row| row["parallelism"] == to)
     }
 
-    /// The job has finished, and its savepoint is complete.
+    /// The id of the job's savepoint, once the job has finished and the savepoint is complete.
     fn savepoint_of_stopped(&self) -> Option<String> {
         let job = self.newest_job();
         let finished = self.cluster.job_state(&job)? == "FINISHED";

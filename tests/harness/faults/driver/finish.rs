@@ -1,4 +1,4 @@
-//! The end of a run: all rows have come, the job ends, and what it wrote is checked.
+//! The end of a fault run: waits for all rows, ends the job, and checks its output.
 
 use super::{BEFORE_AND_AFTER, Driver, STUCK_AFTER};
 use crate::checker::{Checked, Findings, check_markers, store};
@@ -9,15 +9,15 @@ use crate::workload::Medium;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Rows that are not there after so long and so many checkpoints more have been lost.
+/// Rows that are still missing after this time and `CHECKPOINTS_WITHOUT_ROWS` more checkpoints count as lost.
 const LOST_AFTER: Duration = Duration::from_secs(5);
-/// From a broker that was away a source has none before it has found it again, and its checkpoints go on.
+/// Longer for Kafka: after a broker outage the source reads nothing until it reconnects, while checkpoints continue.
 const LOST_AFTER_OVER_KAFKA: Duration = Duration::from_secs(20);
 const CHECKPOINTS_WITHOUT_ROWS: u64 = 10;
 
 impl Driver<'_> {
-    /// Waits until all rows that were fed can be seen, or will not come any more: a job that completes one checkpoint after
-    /// the other has lost them, and what it wrote shows that best.
+    /// Waits until all fed rows are visible or can no longer arrive: a job that keeps completing checkpoints without
+    /// them has lost them, and checking its output gives the best diagnosis.
     pub(super) fn await_rows(&mut self) -> Result<(), Failure> {
         let mut seen = self.outputs.rows_visible();
         let mut since = Instant::now();
@@ -84,7 +84,7 @@ impl Driver<'_> {
         Ok((checked, ours.filter_map(|row| row["restarts"].as_u64()).sum()))
     }
 
-    /// Collection goes on behind a job's end: it may take a moment until only what is needed is left.
+    /// Checks the state stores, with retries: garbage collection continues for a moment after a job has ended.
     fn check_stores(&self) -> Result<(), Failure> {
         let mut wrong: BTreeMap<&str, Findings> = BTreeMap::new();
         let clean = wait::until(PATIENCE, || {

@@ -1,11 +1,11 @@
-//! Rights of a broker's users. The Rust binding has no call for them, so the C library's own is made here.
+//! Kafka ACLs. The Rust binding has no API for them, so this calls librdkafka directly.
 
 use super::client::{CALL_MAX, Client};
 use anyhow::{Context, Result, bail};
 use rdkafka::bindings as c;
 use std::ffi::{CStr, CString};
 
-/// What a right is about: a name, or with a final `*` all that begin so.
+/// The resource of an ACL: a name, or a prefix if it ends with `*`.
 #[derive(Clone, Copy, Debug)]
 pub enum Resource<'a> {
     Topic(&'a str),
@@ -23,7 +23,7 @@ pub enum Right {
 }
 
 impl Client {
-    /// Gives `user` a right. A moment may pass until the broker minds it.
+    /// Grants `user` a permission. The broker may take a moment to enforce it.
     pub fn allow(&self, user: &str, resource: Resource, right: Right) -> Result<()> {
         use c::rd_kafka_AclOperation_t as Operation;
         use c::rd_kafka_ResourcePatternType_t as Pattern;
@@ -89,7 +89,7 @@ impl Client {
 /// # Safety
 /// `event` is the answer to one `rd_kafka_CreateAcls`.
 unsafe fn failure(event: *mut c::rd_kafka_event_t) -> Option<String> {
-    // SAFETY: as the caller promises; the texts live as long as the event, and are copied.
+    // SAFETY: the caller guarantees the event's type; the strings live as long as the event, and are copied.
     unsafe {
         let text = |text: *const std::ffi::c_char| CStr::from_ptr(text).to_string_lossy().into_owned();
         if c::rd_kafka_event_error(event) as i32 != 0 {

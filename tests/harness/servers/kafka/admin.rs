@@ -1,4 +1,4 @@
-//! Topics: made, deleted, given more partitions. Each call returns when the broker shows what it did.
+//! Creates and deletes topics, and adds partitions. Each call returns once the broker's metadata shows the change.
 
 use super::client::{CALL_MAX, Client};
 use crate::wait;
@@ -9,7 +9,7 @@ use rdkafka::error::KafkaResult;
 use std::future::Future;
 
 impl Client {
-    /// `settings` are the topic's, such as `("cleanup.policy", "compact")`.
+    /// Creates a topic. `settings` are topic configs, such as `("cleanup.policy", "compact")`.
     pub fn create_topic(&self, name: &str, partitions: i32, settings: &[(&str, &str)]) -> Result<()> {
         let topic = NewTopic::new(name, partitions, TopicReplication::Fixed(1));
         let topic = settings.iter().fold(topic, |topic, (key, value)| topic.set(key, value));
@@ -24,7 +24,7 @@ impl Client {
         self.shown(name, 0)
     }
 
-    /// Until there are `partitions` of them.
+    /// Increases the topic's partition count to `partitions`.
     pub fn add_partitions(&self, name: &str, partitions: usize) -> Result<()> {
         let more = NewPartitions::new(name, partitions);
         one(self.admin()?.create_partitions([&more], &patient()))
@@ -32,7 +32,7 @@ impl Client {
         self.shown(name, partitions)
     }
 
-    /// With all that they have committed. Nobody may be in them.
+    /// Deletes consumer groups and their committed offsets. The groups must have no members.
     pub fn delete_groups(&self, groups: &[&String]) -> Result<()> {
         let names: Vec<&str> = groups.iter().map(|name| name.as_str()).collect();
         let results =
@@ -54,12 +54,12 @@ impl Client {
     }
 }
 
-/// Returns when it is done, not when it is begun.
+/// Admin options that make a call wait until the operation has completed.
 fn patient() -> AdminOptions {
     AdminOptions::new().operation_timeout(Some(CALL_MAX)).request_timeout(Some(CALL_MAX))
 }
 
-/// The answer comes by a thread of the library's; nothing else runs here.
+/// Blocks on an admin call. A thread of the library completes the future, so no async runtime is needed.
 fn block_on<T>(call: impl Future<Output = KafkaResult<T>>) -> Result<T> {
     Ok(tokio::runtime::Builder::new_current_thread().build()?.block_on(call)?)
 }

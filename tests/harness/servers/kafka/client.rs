@@ -1,5 +1,5 @@
-//! What tests write to a broker and read from it, over librdkafka: rows, everything in a topic with or without what is
-//! not committed, offsets of groups with their metadata.
+//! A librdkafka client for tests: produces records, reads whole topics at either isolation level, and reads the
+//! committed offsets of groups with their metadata.
 
 use crate::wait;
 use anyhow::{Context, Result, bail, ensure};
@@ -12,18 +12,18 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Of one call to the broker.
+/// Timeout of one call to the broker.
 pub const CALL_MAX: Duration = Duration::from_secs(60);
-/// A broker writes the end of a transaction into its topics within so long, whatever else it does.
+/// Maximum time for a broker to write a transaction's commit markers to its topics, even under load.
 const SETTLES: Duration = Duration::from_secs(30);
 
-/// What goes into a topic.
+/// A record to produce to a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Row {
     pub key: Option<Vec<u8>>,
     /// None is a tombstone.
     pub value: Option<Vec<u8>>,
-    /// None leaves it to the key's hash.
+    /// None: the partition is chosen by the key's hash.
     pub partition: Option<i32>,
     /// Milliseconds since 1970; None is now.
     pub timestamp: Option<i64>,
@@ -51,7 +51,7 @@ impl Row {
         Row { timestamp: Some(timestamp), ..self }
     }
 
-    /// Without its headers.
+    /// Converts the row to a producer record, without its headers.
     pub fn record<'a>(&'a self, topic: &'a str) -> BaseRecord<'a, [u8], [u8]> {
         let mut record: BaseRecord<[u8], [u8]> = BaseRecord::to(topic);
         record.key = self.key.as_deref();
@@ -67,7 +67,7 @@ impl Row {
     }
 }
 
-/// What is in a topic.
+/// A record read from a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub partition: i32,
@@ -79,45 +79,45 @@ pub struct Record {
 }
 
 impl Record {
-    /// The value as text; a tombstone is empty.
+    /// The value as a string; empty for a tombstone.
     pub fn text(&self) -> &str {
         std::str::from_utf8(self.value.as_deref().unwrap_or_default()).expect("the test wrote text")
     }
 }
 
-/// Whose rows a reader sees.
+/// A consumer's `isolation.level`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Isolation {
-    /// `read_committed`: up to the first transaction that is open, without what was aborted.
+    /// `read_committed`: records up to the first open transaction, without aborted ones.
     Committed,
-    /// `read_uncommitted`: all that was ever written.
+    /// `read_uncommitted`: all records that were ever written.
     Raw,
 }
 
-/// What a group has committed for a partition.
+/// The offset and metadata that a group has committed for a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
     pub offset: i64,
     pub metadata: String,
 }
 
-/// One broker, as one user.
+/// A client of one broker, authenticated as one user.
 #[derive(Clone)]
 pub struct Client {
     config: ClientConfig,
 }
 
 impl Client {
-    /// Without user and TLS.
+    /// A client without authentication or TLS.
     pub fn new(bootstrap: &str) -> Client {
         let config = ClientConfig::new();
-        // A broker that comes back is found at once.
+        // Use short backoffs, to reconnect quickly after a broker restart.
         let quick = [("reconnect.backoff.ms", "50"), ("reconnect.backoff.max.ms", "500")];
         let client = Client { config }.set("bootstrap.servers", bootstrap);
         quick.iter().fold(client, |client, (key, value)| client.set(key, value))
     }
 
-    /// One more property of librdkafka.
+    /// Sets a librdkafka property.
     pub fn set(mut self, key: &str, value: &str) -> Client {
         self.config.set(key, value);
         self
@@ -131,18 +131,18 @@ impl Client {
         self.config.get("bootstrap.servers").expect("every client has it")
     }
 
-    /// For a client that a test makes itself.
+    /// The configuration, for tests that create their own clients.
     pub fn config(&self) -> ClientConfig {
         self.config.clone()
     }
 
-    /// Whether a broker says who is there.
+    /// Whether a broker responds to a metadata request within `limit`.
     pub fn answers(&self, limit: Duration) -> bool {
         let looker = self.looker(Isolation::Raw);
         looker.is_ok_and(|looker| looker.fetch_metadata(None, limit).is_ok_and(|found| !found.brokers().is_empty()))
     }
 
-    /// Returns when the broker has all of them.
+    /// Produces the rows and waits until the broker has acknowledged them all.
     pub fn produce(&self, topic: &str, rows: &[Row]) -> Result<()> {
         let producer: BaseProducer<Deliveries> = self.config.create_with_context(Deliveries::default())?;
         for row in rows {
@@ -152,7 +152,7 @@ impl Client {
         producer.context().failure().map_or(Ok(()), Err).with_context(|| format!("`{topic}` refused a row"))
     }
 
-    /// The same in a transaction of its own, committed.
+    /// Like `produce`, in a transaction that is then committed.
     pub fn produce_committed(&self, id: &str, topic: &str, rows: &[Row]) -> Result<()> {
         let transactions = self.transactions(id, id)?;
         transactions.begin()?;
@@ -161,7 +161,8 @@ impl Client {
         self.wait_closed(topic)
     }
 
-    /// A broker answers a commit before it has written that to the topic: until readers see the end of all transactions.
+    /// Waits until consumers see the end of all transactions: a broker acknowledges a commit before it writes the
+    /// marker to the topic.
     pub fn wait_closed(&self, topic: &str) -> Result<()> {
         if wait::until(SETTLES, || self.lso_is_hw(topic).is_ok_and(|closed| closed)) {
             return Ok(());
@@ -169,7 +170,7 @@ impl Client {
         bail!("a transaction stays open in topic {topic}")
     }
 
-    /// Everything up to where the topic ends now, by partition and offset.
+    /// Reads all records up to the topic's current end, ordered by partition and offset.
     pub fn read_all(&self, topic: &str, isolation: Isolation) -> Result<Vec<Record>> {
         let reader = self.looker(isolation)?;
         let mut left: BTreeMap<i32, i64> = BTreeMap::new();
@@ -196,9 +197,9 @@ impl Client {
                         left.remove(&partition);
                     }
                 }
-                // Behind the last row there may be marks of transactions and rows that are not for this reader.
+                // Stop at EOF: the last record may be followed by transaction markers and records hidden from this consumer.
                 Some(Err(KafkaError::PartitionEOF(partition))) => drop(left.remove(&partition)),
-                // The library goes on by itself when the broker is back.
+                // librdkafka reconnects by itself when the broker is back.
                 Some(Err(e)) if e.rdkafka_error_code() == Some(RDKafkaErrorCode::AllBrokersDown) => {}
                 Some(Err(KafkaError::MessageConsumption(code))) if is_passing(code) => {}
                 Some(Err(e)) => return Err(e).with_context(|| format!("cannot read `{topic}`")),
@@ -213,7 +214,7 @@ impl Client {
     pub fn counter(&self, topic: &str, isolation: Isolation) -> Result<Counter> {
         let reader = self.looker(isolation)?;
         let mut assignment = TopicPartitionList::new();
-        // A broker that has been away has no leaders for a moment.
+        // After a broker restart, partitions briefly have no leader.
         let partitions = wait::found(wait::PATIENCE, || led(&reader, topic).ok());
         for partition in 0..partitions.with_context(|| format!("`{topic}` has no leaders"))? as i32 {
             assignment.add_partition_offset(topic, partition, Offset::Beginning)?;
@@ -228,20 +229,20 @@ impl Client {
         Ok(found.groups().iter().map(|group| group.name().to_string()).collect())
     }
 
-    /// Where the partitions end, for a reader of this kind.
+    /// The end offset of each partition at this isolation level.
     pub fn ends(&self, topic: &str, isolation: Isolation) -> Result<Vec<i64>> {
         let ends = watermarks(&self.looker(isolation)?, topic)?;
         Ok(ends.into_values().map(|(_, high)| high).collect())
     }
 
-    /// Whether no transaction is open in this topic: the last stable offset of each partition is its end. Only for a
-    /// topic that nobody writes to: the two are asked for one after the other.
+    /// Whether no transaction is open in this topic: each partition's last stable offset equals its high watermark.
+    /// Valid only while the topic is not being written to, because the two offsets are fetched separately.
     pub fn lso_is_hw(&self, topic: &str) -> Result<bool> {
         Ok(self.ends(topic, Isolation::Committed)? == self.ends(topic, Isolation::Raw)?)
     }
 
-    /// What a group has committed, by partition; not what an open transaction means to commit. While there is one the
-    /// broker does not say, and this waits.
+    /// A group's committed offsets by partition. Blocks while an open transaction has pending offsets, because the
+    /// broker does not return them until it ends.
     pub fn committed(&self, group: &str, topic: &str) -> Result<BTreeMap<i32, Committed>> {
         let mut config = self.config_of(Isolation::Committed);
         let looker: BaseConsumer = config.set("group.id", group).create()?;
@@ -268,7 +269,7 @@ impl Client {
 
     fn config_of(&self, isolation: Isolation) -> ClientConfig {
         let mut config = self.config();
-        // A group must be named, though nothing is committed to it.
+        // A group id is required, although no offsets are committed.
         config.set("group.id", "ef-tests").set("enable.auto.commit", "false").set("enable.partition.eof", "true");
         config.set(
             "isolation.level",
@@ -281,35 +282,35 @@ impl Client {
     }
 }
 
-/// Reads ahead by itself, and over a broker that goes and comes back.
+/// Counts a topic's records. It prefetches in the background and survives broker restarts.
 pub struct Counter {
     reader: BaseConsumer,
     records: usize,
 }
 
 impl Counter {
-    /// So far. Does not wait.
+    /// Number of records so far. Does not block.
     pub fn records(&mut self) -> usize {
         while let Some(polled) = self.reader.poll(Duration::ZERO) {
-            // What is no record is the end of a partition for now, or a broker that is away.
+            // Ignore errors: they mean a partition's current end, or an unreachable broker.
             self.records += usize::from(polled.is_ok());
         }
         self.records
     }
 }
 
-/// Of a broker that has just come back, or of a topic that it has just been told of.
+/// Whether the error is transient: the broker has just restarted, or the topic was just created.
 fn is_passing(code: RDKafkaErrorCode) -> bool {
     use RDKafkaErrorCode::*;
     matches!(code, BrokerTransportFailure | NotLeaderForPartition | LeaderNotAvailable | OperationTimedOut)
 }
 
-/// How many partitions a topic has; an error while one of them has no leader.
+/// The topic's partition count; an error while any partition has no leader.
 pub(super) fn led(looker: &BaseConsumer, topic: &str) -> Result<usize> {
     let metadata = looker.fetch_metadata(Some(topic), CALL_MAX)?;
     let [found] = metadata.topics() else { bail!("the broker says nothing of `{topic}`") };
     match found.error().map(RDKafkaErrorCode::from) {
-        // None, which is an answer, too.
+        // An unknown topic has zero partitions.
         Some(RDKafkaErrorCode::UnknownTopicOrPartition) => return Ok(0),
         Some(code) => bail!("`{topic}`: {code}"),
         None => {}
@@ -319,8 +320,7 @@ pub(super) fn led(looker: &BaseConsumer, topic: &str) -> Result<usize> {
     Ok(found.partitions().len())
 }
 
-/// Of each partition the first offset and the one behind the last. For a reader of what is committed that is the last
-/// stable offset.
+/// The first offset and the end offset of each partition. For a `read_committed` consumer the end is the last stable offset.
 fn watermarks(looker: &BaseConsumer, topic: &str) -> Result<BTreeMap<i32, (i64, i64)>> {
     let partitions = led(looker, topic)? as i32;
     ensure!(partitions > 0, "there is no topic `{topic}`");
@@ -340,7 +340,7 @@ fn record(message: &rdkafka::message::BorrowedMessage) -> Record {
     }
 }
 
-/// Waits while the producer's queue is full.
+/// Queues a record, blocking while the producer's queue is full.
 pub(super) fn send(producer: &BaseProducer<Deliveries>, topic: &str, row: &Row) -> KafkaResult<()> {
     let mut headers = OwnedHeaders::new_with_capacity(row.headers.len());
     for (key, value) in &row.headers {
@@ -360,7 +360,7 @@ pub(super) fn send(producer: &BaseProducer<Deliveries>, topic: &str, row: &Row) 
     }
 }
 
-/// Keeps the first row that did not arrive.
+/// A producer context that stores the first delivery error.
 #[derive(Default)]
 pub struct Deliveries {
     failed: Mutex<Option<KafkaError>>,

@@ -1,4 +1,4 @@
-//! Where Kafka's jars lie: in `KAFKA_HOME`, or where Maven has put them.
+//! Locates Kafka's jars: in `KAFKA_HOME`, or where Maven has downloaded them.
 
 use crate::servers::maven;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 const POM: &str = include_str!("pom.xml");
 
-/// What a machine needs to run a broker.
+/// The Java executable and class path that run a broker.
 #[derive(Clone)]
 pub struct Installation {
     pub java: PathBuf,
@@ -14,7 +14,7 @@ pub struct Installation {
     pub classpath: String,
 }
 
-/// Else a line that says what is lacking and how to get it.
+/// Finds Java and Kafka's jars. The error names the missing prerequisite and how to get it.
 pub fn installation() -> Result<Installation, String> {
     static FOUND: OnceLock<Result<Installation, String>> = OnceLock::new();
     FOUND.get_or_init(find).clone()
@@ -26,7 +26,7 @@ fn find() -> Result<Installation, String> {
         Some(home) => of_home(Path::new(&home))?,
         None => maven::jars("kafka", POM).map_err(|e| format!("{e}, or set KAFKA_HOME to an unpacked Kafka 4"))?,
     };
-    // Java itself finds the jars of a folder.
+    // Java expands `*` to all jars in the folder.
     Ok(Installation { java, classpath: format!("{}/*", jars.display()) })
 }
 

@@ -1,26 +1,27 @@
-//! What a test can ask of a broker of its own, and the `server.properties` that come of it.
+//! Options of a test's private broker, and the `server.properties` generated from them.
 
 use super::client::Client;
 use crate::servers::Certificates;
 use std::fmt::Write;
 use std::path::Path;
 
-/// The user who may do everything, where there are users.
+/// The superuser, if the broker has authentication.
 pub const ADMIN: &str = "admin";
 pub const ADMIN_PASSWORD: &str = "admin-pw-5f2c";
 
-/// Nothing set: no users, no TLS, Kafka's own limits.
+/// Options of a test broker. The default has no users, no TLS, and Kafka's default limits.
 #[derive(Default)]
 pub struct Options {
-    /// Names and passwords, by SASL PLAIN and SCRAM-SHA-256. With any of them: nobody else comes in, and they may do
-    /// only what [`Client::allow`] gives them.
+    /// User names and passwords for SASL PLAIN and SCRAM-SHA-256. If there are any, authentication is required, and
+    /// users have only the permissions that [`Client::allow`] grants.
     pub users: Vec<(&'static str, &'static str)>,
     pub tls: bool,
     /// The broker's `message.max.bytes`.
     pub message_bytes_max: Option<u32>,
-    /// More properties of the broker; they win over those set here.
+    /// Extra broker properties; they override those set here.
     pub properties: Vec<(&'static str, String)>,
-    /// More options of Java; they win. By default the broker starts fast and stays small: for a measurement, give it
+    /// Extra JVM options, which override the defaults. By default the broker starts fast and stays small: for a
+    /// measurement, give it
     /// `-Xmx1g`, `-XX:TieredStopAtLevel=4`, `-XX:-UseSerialGC`, `-XX:+UseParallelGC`.
     pub java: Vec<&'static str>,
 }
@@ -30,7 +31,7 @@ impl Options {
         !self.users.is_empty()
     }
 
-    /// Every user who can come in.
+    /// Names and passwords of all users who can log in.
     pub fn logins(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
         let admin = self.has_users().then_some((ADMIN, ADMIN_PASSWORD));
         admin.into_iter().chain(self.users.iter().copied())
@@ -45,7 +46,7 @@ impl Options {
         }
     }
 
-    /// As the broker's admin, where it has users.
+    /// A client for this broker; it logs in as the admin if the broker has users.
     pub fn client(&self, bootstrap: &str, certificates: Option<&Certificates>) -> Client {
         let client = Client::new(bootstrap).set("security.protocol", self.protocol());
         let client = match certificates {
@@ -56,7 +57,7 @@ impl Options {
     }
 }
 
-/// A broker that is its own controller, small and quick.
+/// Generates the `server.properties` of a small, fast broker that is its own controller.
 pub fn server_properties(
     options: &Options,
     certificates: Option<&Certificates>,
@@ -116,7 +117,7 @@ transaction.abort.timed.out.transaction.cleanup.interval.ms=500
         let scram = format!("{security}.scram.ScramLoginModule required;");
         line("listener.name.clients.scram-sha-256.sasl.jaas.config", &scram);
         line("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
-        // Who comes by the controller's port has no name; clients cannot get it at theirs.
+        // Connections on the controller's port are anonymous; clients cannot be anonymous on the client port.
         line("super.users", &format!("User:{ADMIN};User:ANONYMOUS"));
     }
     if let Some(bytes) = options.message_bytes_max {

@@ -1,5 +1,5 @@
-//! A transactional producer, step by step, with the epoch marker of an exactly-once sink: an offset that is committed
-//! for a group without members in the same transaction as the rows.
+//! A transactional producer that tests drive step by step. It can write the epoch marker of an exactly-once sink: an
+//! offset that is committed for a group without members, in the same transaction as the rows.
 
 use super::client::{CALL_MAX, Client, Deliveries, Row, send};
 use anyhow::{Context, Result};
@@ -11,12 +11,13 @@ use rdkafka::{Offset, TopicPartitionList};
 
 pub struct Transactions {
     producer: BaseProducer<Deliveries>,
-    /// Generation -1 and no member: that of a consumer that never subscribes, given without a word to the broker.
+    /// Generation -1 and no member id, as for a consumer that never subscribes. It is created without contacting the broker.
     group: ConsumerGroupMetadata,
 }
 
 impl Client {
-    /// Initialised: earlier producers of this id are fenced, and what they left open is aborted. Markers go to `group`.
+    /// Creates an initialized producer: earlier producers with this id are fenced, and their open transactions aborted.
+    /// Markers are committed to `group`.
     pub fn transactions(&self, id: &str, group: &str) -> Result<Transactions> {
         let mut config = self.config();
         config.set("transactional.id", id);
@@ -28,24 +29,24 @@ impl Client {
     }
 }
 
-/// The library's own results, because tests look at what kind of error came.
+/// These methods return rdkafka's own results, because tests inspect the kind of error.
 impl Transactions {
     pub fn begin(&self) -> KafkaResult<()> {
         self.producer.begin_transaction()
     }
 
-    /// Queues a row; [`Transactions::flush`] and [`Transactions::commit`] bring it to the broker.
+    /// Queues a row; [`Transactions::flush`] and [`Transactions::commit`] send it to the broker.
     pub fn send(&self, topic: &str, row: &Row) -> KafkaResult<()> {
         send(&self.producer, topic, row)
     }
 
-    /// All rows are at the broker, in a transaction that is still open.
+    /// Sends all queued rows to the broker, leaving the transaction open.
     pub fn flush(&self) -> KafkaResult<()> {
         self.producer.flush(CALL_MAX)?;
         self.producer.context().failure().map_or(Ok(()), Err)
     }
 
-    /// The topic must exist.
+    /// Adds an epoch marker to the transaction. The topic must exist.
     pub fn mark(&self, topic: &str, partition: i32, epoch: i64, metadata: &str) -> KafkaResult<()> {
         let mut offsets = TopicPartitionList::new();
         let mut marker = offsets.add_partition(topic, partition);
@@ -54,7 +55,7 @@ impl Transactions {
         self.producer.send_offsets_to_transaction(&offsets, &self.group, CALL_MAX)
     }
 
-    /// Waits for the broker as long as it takes: a limit would leave the outcome open.
+    /// Commits without a timeout, because a timeout would leave the outcome unknown.
     pub fn commit(&self) -> KafkaResult<()> {
         self.producer.commit_transaction(Timeout::Never)
     }

@@ -1,4 +1,4 @@
-//! Writes to a topic for as long as a test likes, and over a broker that goes and comes back: each row comes once and in order.
+//! A long-running producer that survives broker restarts: each row is written once and in order.
 
 use super::client::{CALL_MAX, Client, Deliveries, Row};
 use anyhow::{Context, Result};
@@ -6,10 +6,10 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{Producer, ThreadedProducer};
 use std::time::Duration;
 
-/// Rows that wait for a broker, at most.
+/// Maximum number of rows queued for the broker.
 const QUEUE: &str = "1000000";
 
-/// Repeats what the broker has not acknowledged, for as long as it takes; the broker knows what it has already.
+/// An idempotent producer that retries unacknowledged rows indefinitely; the broker discards duplicates.
 pub struct Writer {
     producer: ThreadedProducer<Deliveries>,
     topic: String,
@@ -26,7 +26,7 @@ impl Client {
 }
 
 impl Writer {
-    /// Waits only while very many wait already. Err: a row before it was refused.
+    /// Queues a row, blocking only while the queue is full. Fails if an earlier row was rejected.
     pub fn write(&self, row: &Row) -> Result<()> {
         let mut record = row.record(&self.topic);
         loop {
@@ -45,7 +45,7 @@ impl Writer {
 impl Drop for Writer {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            // What is not there by then nobody waits for.
+            // Rows that are not delivered within the timeout are abandoned.
             let _ = self.producer.flush(CALL_MAX);
         }
     }

@@ -1,19 +1,18 @@
-//! What tests say to a broker and hear from it, by MQTT 3.1.1: messages that are acknowledged, and sessions that wait
-//! for theirs while nobody listens.
+//! An MQTT 3.1.1 client for tests: acknowledged messages, and persistent sessions that queue messages while disconnected.
 
 use super::Mosquitto;
 use anyhow::{Context, Result, bail, ensure};
 use rumqttc::{Client, Connection, Event, MqttOptions, Packet, QoS};
 use std::time::Duration;
 
-/// Without a word from the broker.
+/// Maximum time to wait for a packet from the broker.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// The most that may be queued for the network.
+/// Maximum number of outgoing requests in the client's queue.
 const QUEUED_MAX: usize = 1000;
 
 const PACKET_BYTES_MAX: usize = 1 << 20;
 
-/// How a client presents itself.
+/// A client's id and credentials.
 #[derive(Clone)]
 pub struct Login {
     pub id: String,
@@ -30,23 +29,23 @@ impl Login {
     }
 }
 
-/// One connection, which is not made again when it breaks: then its calls fail.
+/// One MQTT connection. It does not reconnect: once it breaks, its calls fail.
 pub struct Session {
     client: Client,
     connection: Connection,
-    /// Whether the broker knew this client from before.
+    /// Whether the broker already had a session for this client id.
     pub was_there: bool,
 }
 
 impl Mosquitto {
-    /// A session that the broker keeps, with what comes for it, until somebody comes with the same id.
+    /// Opens a persistent session: the broker queues its messages until a client reconnects with the same id.
     pub fn session(&self, login: &Login) -> Result<Session> {
         Session::open(self.port(), login)
     }
 }
 
 impl Session {
-    /// [`Mosquitto::session`] for a thread of its own, while the test stops and starts the broker.
+    /// Like [`Mosquitto::session`], for use on another thread while the test stops and starts the broker.
     pub fn open(port: u16, login: &Login) -> Result<Session> {
         let mut options = MqttOptions::new(&login.id, "127.0.0.1", port);
         options.set_clean_session(false).set_keep_alive(Duration::from_secs(30)).set_inflight(1000);
@@ -68,7 +67,7 @@ impl Session {
         event.context("the connection broke")
     }
 
-    /// With QoS 1, until the session is gone. Returns when the broker has confirmed it.
+    /// Subscribes with QoS 1 for the lifetime of the session, and waits for the broker's confirmation.
     pub fn subscribe(&mut self, filter: &str) -> Result<()> {
         self.client.try_subscribe(filter, QoS::AtLeastOnce)?;
         loop {
@@ -80,7 +79,7 @@ impl Session {
         }
     }
 
-    /// With QoS 1. Returns when the broker has acknowledged all.
+    /// Publishes with QoS 1, and waits until the broker has acknowledged all messages.
     pub fn publish(&mut self, topic: &str, payloads: &[Vec<u8>]) -> Result<()> {
         let (mut queued, mut acknowledged) = (0, 0);
         while acknowledged < payloads.len() {
@@ -94,22 +93,21 @@ impl Session {
         Ok(())
     }
 
-    /// The message that the topic has for whoever subscribes later; an empty one removes it. Returns when the broker has
-    /// acknowledged it.
+    /// Sets the topic's retained message; an empty payload removes it. Waits for the broker's acknowledgement.
     pub fn retain(&mut self, topic: &str, payload: &str) -> Result<()> {
         self.client.try_publish(topic, QoS::AtLeastOnce, true, payload)?;
         while !matches!(self.next()?, Event::Incoming(Packet::PubAck(_))) {}
         Ok(())
     }
 
-    /// One message with QoS 2. Returns when the broker says that it is complete.
+    /// Publishes one message with QoS 2, and waits until the broker has completed the exchange.
     pub fn publish_once(&mut self, topic: &str, payload: &str) -> Result<()> {
         self.client.try_publish(topic, QoS::ExactlyOnce, false, payload)?;
         while !matches!(self.next()?, Event::Incoming(Packet::PubComp(_))) {}
         Ok(())
     }
 
-    /// The next messages for this session, topic and payload, and tells the broker that they came.
+    /// Receives and acknowledges the next `count` messages, and returns their topics and payloads.
     pub fn receive(&mut self, count: usize) -> Result<Vec<(String, Vec<u8>)>> {
         let mut messages = Vec::with_capacity(count);
         while messages.len() < count {
@@ -121,8 +119,9 @@ impl Session {
         Ok(messages)
     }
 
-    /// Says goodbye. The session stays at the broker, which has read all acknowledgements when this returns: it hangs
-    /// up behind the last of them. One who came with the same id before that would be told some messages again.
+    /// Disconnects, leaving the session at the broker. Waits until the broker closes the connection, which it does
+    /// after reading all acknowledgements; a client that reconnected with the same id earlier would receive some
+    /// messages again.
     pub fn leave(mut self) -> Result<()> {
         self.client.try_disconnect()?;
         loop {

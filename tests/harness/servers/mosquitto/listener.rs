@@ -1,4 +1,4 @@
-//! Who listens by MQTT 5: what is told about a message beside its payload is seen, and nothing is kept for it.
+//! An MQTT 5 subscriber that sees the properties of messages as well as their payloads. Its session is not persistent.
 
 use super::Mosquitto;
 use anyhow::{Context, Result, bail, ensure};
@@ -8,9 +8,9 @@ use rumqttc::v5::{Client, Connection, Event, MqttOptions};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-/// Without a word from the broker.
+/// Maximum time to wait for a packet from the broker.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Between two calls nothing is said to the broker, which hangs up after one and a half of it.
+/// The keep-alive interval. The client sends nothing between calls, and the broker disconnects after 1.5 times this interval.
 const KEEP_ALIVE: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,11 +20,11 @@ pub struct Message {
     pub user_properties: Vec<(String, String)>,
 }
 
-/// A thread listens all the time.
+/// An MQTT 5 subscriber that receives messages on a background thread.
 pub struct Listener(Receiver<Message>);
 
 impl Mosquitto {
-    /// With QoS 1. Returns when the broker has confirmed it.
+    /// Subscribes with QoS 1, and waits for the broker's confirmation.
     pub fn listen(&self, filter: &str) -> Result<Listener> {
         let mut options = MqttOptions::new("listener", "127.0.0.1", self.port());
         options.set_keep_alive(KEEP_ALIVE);
@@ -39,7 +39,7 @@ impl Mosquitto {
         ensure!(accepted, "`{filter}` is refused: {:?}", answer.return_codes);
         let (say, said) = channel();
         std::thread::spawn(move || {
-            // The connection lives as long as its client.
+            // Keep the client alive: dropping it would close the connection.
             let _client = client;
             while let Ok(packet) = next(&mut connection) {
                 if let Packet::Publish(message) = packet
@@ -76,7 +76,7 @@ impl Message {
 }
 
 impl Listener {
-    /// The next messages.
+    /// Waits for the next `count` messages.
     pub fn receive(&mut self, count: usize) -> Result<Vec<Message>> {
         let mut messages = Vec::with_capacity(count);
         while messages.len() < count {

@@ -1,4 +1,4 @@
-//! What is sent is what is read, for every type of SQL; what was not sent by us is an error and never a panic.
+//! Batches of every SQL type round-trip unchanged; foreign or damaged input gives an error and never a panic.
 
 mod random;
 
@@ -13,7 +13,7 @@ fn any_compression() -> impl Strategy<Value = Compression> {
     prop_oneof![Just(Compression::None), Just(Compression::Lz4), Just(Compression::Zstd)]
 }
 
-/// As a network hands it over: in one piece with what came before it, at no alignment in particular.
+/// Copies the bytes to an arbitrary alignment, as when they arrive in one network buffer after other data.
 fn displaced(bytes: &Bytes, by: usize) -> Bytes {
     let mut whole = vec![0xAA; by];
     whole.extend_from_slice(bytes);
@@ -30,7 +30,7 @@ proptest! {
         let rng = &mut SmallRng::seed_from_u64(seed);
         let batch = random_batch(rows, rng);
         let mut encoder = Encoder::new(batch.schema(), compression).expect("SQL types");
-        // Twice: nothing of the first is left in the second.
+        // Encode twice, to check that the first batch leaves nothing in the reused buffers.
         for batch in [&batch, &batch.slice(rows / 3, rows / 2)] {
             let Payload { metadata, body } = encoder.encode(batch).expect("encodes");
             let sent = Payload { metadata: displaced(&metadata, by), body: displaced(&body, by) };
@@ -89,11 +89,11 @@ fn batch_without_columns_keeps_its_rows() {
 }
 
 #[test]
-fn offsets_that_are_no_whole_numbers_are_an_error() {
+fn offsets_buffer_of_odd_size_is_an_error() {
     let column: ArrayRef = Arc::new(BinaryArray::from_iter_values([[7u8; 13]]));
     let batch = RecordBatch::try_from_iter([("a", column.clone()), ("b", column)]).expect("two columns");
     let payload = Encoder::new(batch.schema(), Compression::None).expect("SQL types").encode(&batch).expect("encodes");
-    // So read, the first column's 13 bytes are the text's offsets.
+    // With this schema, the first column's 13 bytes are read as the string's offsets.
     let row = DataType::Struct(vec![ArrowField::new("t", DataType::Utf8, true)].into());
     let schema = Arc::new(ArrowSchema::new(vec![ArrowField::new("r", row, true)]));
     assert_eq!(decode(&schema, payload), Err("offsets of 13 bytes".to_string()));

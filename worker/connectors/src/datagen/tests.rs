@@ -1,4 +1,4 @@
-//! Generated rows: ranges, distinct keys, sequences, disorder; the same after a restart.
+//! Tests of generated rows: ranges, distinct keys, sequences, out-of-orderness, and the same rows after a restart.
 
 use super::*;
 use crate::Polled;

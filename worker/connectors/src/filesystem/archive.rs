@@ -1,5 +1,5 @@
-//! Compressed files in a source. Reading always starts at their beginning, wherever it has to continue, and the data
-//! may end in the middle.
+//! Reads compressed files. Decompression always starts at the beginning of the file, even to resume in the middle, and
+//! the data may be truncated.
 
 use super::input::Cut;
 use super::reader::Filled;
@@ -8,12 +8,13 @@ use crate::error::{Error, Result};
 use crate::format::decode::LINE_BYTES;
 
 impl FilesystemSource {
-    /// Decompresses the part that was read before the file was opened. False: nothing more for now.
+    /// Decompresses and skips the part that was already read before the file was reopened. Returns false if there is
+    /// nothing more to do for now.
     pub(super) fn catch_up(&mut self, index: usize, passed_over: &mut u64) -> Result<bool> {
         let following = self.monitor.is_some();
         let input = &mut self.inputs[index];
         let read_to = input.read_to();
-        let lane = input.lane.as_mut().expect("only open lanes are read");
+        let lane = input.lane.as_mut().expect("only open partitions are read");
         let reader = lane.reader.as_mut().expect("a reader catches up");
         let from = reader.offset;
         let filled = reader.fill()?;
@@ -21,7 +22,7 @@ impl FilesystemSource {
         *passed_over += reader.offset - from;
         match filled {
             Filled::Cut(error) => self.cut(index, error).map(|()| false),
-            // The copy of a followed file may have been made before the file was read to its end.
+            // This compressed copy of a followed file may have been created before the original was read to its end.
             Filled::End if following => {
                 input.chunks[0].end = read_to;
                 (input.seen, input.cut) = (reader.raw_bytes(), None);
@@ -48,13 +49,13 @@ impl FilesystemSource {
         }
     }
 
-    /// Compressed data ends in the middle: its complete rows are read. A followed file may still be being written.
+    /// Handles truncated compressed data, whose complete rows have been read. A followed file may still be being written.
     pub(super) fn cut(&mut self, index: usize, error: Error) -> Result<()> {
         let input = &mut self.inputs[index];
         if self.monitor.is_some() {
             input.remember()?;
         }
-        let lane = input.lane.as_mut().expect("only open lanes are read");
+        let lane = input.lane.as_mut().expect("only open partitions are read");
         let seen = lane.reader.take().map_or(0, |reader| reader.raw_bytes());
         if self.monitor.is_some() {
             let now = (self.clock)();
@@ -66,7 +67,7 @@ impl FilesystemSource {
         }
         if self.options.keep_truncated != Some(true) {
             return Err(Error::invalid(format!(
-                "{error}; 'source.on-truncated-archive' = 'keep-rows' takes the rows before and goes on"
+                "{error}; 'source.on-truncated-archive' = 'keep-rows' keeps the rows before and continues"
             )));
         }
         tracing::warn!("table \"{}\": {error}; the rows before are kept", self.table);
@@ -76,7 +77,7 @@ impl FilesystemSource {
         Ok(())
     }
 
-    /// A followed archive ends in the middle, and has not grown for a while.
+    /// Reports a followed compressed file that is truncated and has not grown for a while.
     pub(super) fn cut_off(&self, error: Error) -> Result<()> {
         if self.options.keep_truncated == Some(false) {
             return Err(error);

@@ -1,4 +1,4 @@
-//! The bytes that a reader reads: decompressed and counted, without blocking.
+//! Non-blocking byte input of a file reader, with decompression and a count of the bytes read.
 
 use super::listing::Codec;
 use crate::resources;
@@ -9,8 +9,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, OnceLock};
 
-/// A file from its offset `at` on. Regular files are read by offset, so that several readers can share a handle; from
-/// a pipe or a device the available bytes are read.
+/// Reads a file from offset `at` and counts the bytes. Regular files use positional reads, so that several readers can
+/// share a handle; a pipe or a device returns the bytes that are available.
 pub(super) struct Counted {
     file: Arc<fs::File>,
     regular: bool,
@@ -44,7 +44,7 @@ impl Read for Counted {
     }
 }
 
-/// The members of a gzip file. Zeros between and behind them are padding, as for GNU gzip.
+/// Decodes the members of a gzip file. Zeros between and after them are padding, as in GNU gzip.
 pub(super) struct Members(Option<Member>);
 
 enum Member {
@@ -92,8 +92,8 @@ impl Members {
     }
 }
 
-/// Windows of `zstd --long` may use a quarter of the memory that this process can have. 2^27 bytes are always
-/// accepted, as by every zstd.
+/// Log2 of the largest accepted `zstd --long` window: a quarter of the memory available to this process, but at least
+/// the 2^27 bytes that every zstd accepts.
 pub(super) fn window_log_max() -> u32 {
     static LOG: OnceLock<u32> = OnceLock::new();
     let most = if cfg!(target_pointer_width = "64") { 31 } else { 30 };
@@ -122,7 +122,7 @@ impl Bytes {
         })
     }
 
-    /// `WouldBlock`: no bytes are available yet.
+    /// Reads decompressed bytes. Fails with `WouldBlock` if none are available yet.
     pub fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         loop {
             let count = match self {

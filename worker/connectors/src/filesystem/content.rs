@@ -1,4 +1,4 @@
-//! How the content of a file identifies it, whatever its name, its inode and its compression.
+//! Identifies a file by its content, whatever its name, its inode and its compression.
 //!
 //! Three pieces are compared, so that the cost does not depend on the length of the file: the first row, the first
 //! kilobyte, and the bytes just before the read position.
@@ -20,10 +20,10 @@ const ROW_BYTES: usize = 64 << 10;
 /// Number of bytes before a read position that are compared.
 const TAIL_BYTES: u64 = 256;
 
-/// Stands for the first row of a file that cannot be read or decompressed. The reader reports the error.
+/// Placeholder checksum for the first row of a file that cannot be read or decompressed. The reader reports the error.
 const UNREADABLE: u32 = 0;
 
-/// A few bytes somewhere in a file.
+/// The position and checksum of a short byte range of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Piece {
     pub from: u64,
@@ -32,7 +32,7 @@ pub(super) struct Piece {
 }
 
 impl Piece {
-    /// None: the file ends before `from + length`.
+    /// Computes the checksum of a range; None if the file ends before `from + length`.
     pub fn read(file: &fs::File, from: u64, length: u64) -> io::Result<Option<Piece>> {
         let mut bytes = vec![0; length as usize];
         match file.read_exact_at(&mut bytes, from) {
@@ -41,7 +41,7 @@ impl Piece {
         }
     }
 
-    /// The last bytes before `end`.
+    /// Computes the checksum of the last `TAIL_BYTES` before `end`.
     pub fn before(file: &fs::File, end: u64) -> io::Result<Option<Piece>> {
         let length = end.min(TAIL_BYTES);
         Piece::read(file, end - length, length)
@@ -52,10 +52,10 @@ impl Piece {
     }
 }
 
-/// What comes before the first row of a file.
+/// Describes the skipped lines and the header that precede the first row of a file.
 pub(super) struct Top {
     pub lines: usize,
-    /// A next line with one of these names is a header.
+    /// Column names. The line after the skipped ones is a header if it contains one of them.
     pub names: Vec<String>,
 }
 
@@ -73,7 +73,7 @@ impl Top {
         !self.names.is_empty() && fields.any(|field| self.names.iter().any(|name| name.eq_ignore_ascii_case(field)))
     }
 
-    /// Where the first row ends.
+    /// The offset at which the first row ends.
     fn row_end(&self, text: &[u8]) -> Option<usize> {
         let mut line_ends = memchr::memchr_iter(b'\n', text);
         let end = line_ends.nth(self.lines)?;
@@ -82,8 +82,8 @@ impl Top {
     }
 }
 
-/// crc32 of a regular file up to the end of its first row, after decompression. All copies of a file have the same
-/// one, and appending does not change it. None: the first row is not complete yet.
+/// The crc32 of a regular file up to the end of its first row, after decompression. It is the same for all copies of a
+/// file, and appending does not change it. None if the first row is not complete yet.
 pub(super) fn first_row(file: &File, top: &Top) -> Option<u32> {
     let Ok(handle) = listing::open(&file.path) else { return Some(UNREADABLE) };
     let Ok(mut input) = Bytes::open(Arc::new(handle), true, file.codec, 0) else { return Some(UNREADABLE) };
@@ -100,7 +100,7 @@ pub(super) fn first_row(file: &File, top: &Top) -> Option<u32> {
             return Some(crc32fast::hash(&text[..ROW_BYTES]));
         }
         match read {
-            // The end of compressed data is known, so its last row needs no line end.
+            // A plain file may still grow. Compressed data has a known end, so its last row needs no newline.
             Ok(0) if file.codec == Codec::Plain => return None,
             Ok(0) => {
                 let whole = text.len();
@@ -122,8 +122,8 @@ pub(super) fn unpacks_to(file: &File, (length, crc32): (u64, u32)) -> Option<boo
     (bytes.len() as u64 == length).then(|| crc32fast::hash(&bytes) == crc32)
 }
 
-/// Whether the trailer of a compressed file gives its content `length` bytes. Files with several members do not have
-/// the total.
+/// Whether a file's size, gzip trailer or zstd header shows that its content has `length` bytes. Files with several
+/// members do not record the total.
 pub(super) fn says_length(file: &File, length: u64) -> bool {
     let said = || -> io::Result<bool> {
         let mut handle = listing::open(&file.path)?;
@@ -145,7 +145,7 @@ pub(super) fn says_length(file: &File, length: u64) -> bool {
     said().unwrap_or(false)
 }
 
-/// The compression by the first bytes of the file, if its name does not show it: an archive was renamed.
+/// Detects the compression from the file's magic bytes, for a compressed file that was renamed.
 pub(super) fn packing(file: &File) -> Codec {
     let mut magic = [0; 4];
     let read = listing::open(&file.path).and_then(|handle| handle.read_at(&mut magic, 0));

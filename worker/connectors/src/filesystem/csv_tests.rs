@@ -1,4 +1,4 @@
-//! Files of CSV: quotes, NULLs, comments and headers, and what a bad row costs.
+//! Tests of CSV files: quotes, NULLs, comments, headers, and the effects of a bad row.
 
 use super::super::{Polled, Source};
 use super::source_tests::{Setup, setup, skipped};
@@ -41,14 +41,14 @@ fn csv_reads_quotes_nulls_comments_and_headers() {
     for (text, problem) in [
         ("n,s\n", "line 1: expected the header n,s,f, found n,s"),
         ("n,s,f\n1,\"a\nb\",2\n1,2\n", "line 4: expected 3 columns, found 2"),
-        ("n,s,f\n1,x,2\nx,y,3\n", "line 3: column \"n\": expected a whole number of at most 64 bits, found \"x\""),
+        ("n,s,f\n1,x,2\nx,y,3\n", "line 3: column \"n\": expected an integer of at most 64 bits, found \"x\""),
         ("n,s,f\n1,\"x,2\n", "line 2: a quoted field is never closed"),
         ("n,s,f\n1,\"x\"y,2\n", "line 2: after a closing quote, expected a delimiter or the end of the line"),
     ] {
         std::fs::write(&file, text).unwrap();
         assert!(setup.error().ends_with(problem), "{}", setup.error());
     }
-    // Another header is another file: skipping bad rows does not skip it.
+    // A wrong header affects the whole file, so it fails even when bad rows are skipped.
     setup.format = csv(|csv| (csv.header, csv.on_error) = (true, OnError::Skip));
     std::fs::write(&file, "n,s\n1,2,3\n").unwrap();
     assert!(setup.error().contains("expected the header"));
@@ -117,7 +117,7 @@ fn a_null_literal_that_begins_with_the_escape_is_null_and_escaped_it_is_text() {
 }
 
 #[test]
-fn ignored_errors_make_fields_of_csv_null_and_are_told_with_the_first_place() {
+fn ignored_csv_errors_null_fields_and_report_first_location() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("a.csv");
     std::fs::write(&file, "1,a\nx,b\n3\n4,d,e\n\"5\"5,f\n6,g\n").unwrap();
@@ -133,9 +133,9 @@ fn ignored_errors_make_fields_of_csv_null_and_are_told_with_the_first_place() {
     assert_eq!(strings, [Some("a"), Some("b"), None, Some("d"), Some("g")]);
     assert_eq!(batch.errors.unwrap().num_rows(), 1, "what is no record is skipped");
     assert_eq!(batch.field_errors, 3);
-    let first = "line 2: column \"n\": expected a whole number of at most 64 bits, found \"x\"";
+    let first = "line 2: column \"n\": expected an integer of at most 64 bits, found \"x\"";
     assert_eq!(batch.field_error, Some(format!("{} {first}", setup.path)));
-    // A column that must not be NULL cannot take one.
+    // A NOT NULL column cannot be set to NULL, so its row is skipped.
     setup.fields[0] = Field::new("n", DataType::Int64, false);
     let (errors, rows) = skipped(&Setup { on_error: OnError::Null, ..setup.clone() });
     assert_eq!((errors.len(), rows), (2, vec![1, 3, 4, 6]));

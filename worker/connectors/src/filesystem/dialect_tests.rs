@@ -1,4 +1,5 @@
-//! Every part of a file is read by what its head says, or a header below it: by other subtasks, and behind a restore.
+//! Every chunk of a file is decoded with the dialect of the file's head, or of a later header, even by other subtasks
+//! and after a restore.
 
 use super::super::Source;
 use super::source_tests::{numbers, run, setup};
@@ -59,7 +60,7 @@ fn parts_and_restores_know_encoding_and_header() {
     }
 }
 
-/// A file of several tables, whose columns `n` and `m` stand in any order; `m` is never what `n` is.
+/// Generates a file of several tables with the columns `n` and `m` in varying order. `m` never equals `n`.
 fn tables(rng: &mut SmallRng, count: i64, quoted: bool) -> String {
     let mut text = String::from("n;m\n");
     let mut order = 0;
@@ -121,7 +122,7 @@ fn columns_follow_the_newest_header_in_all_parts_and_behind_a_restore() {
 }
 
 #[test]
-fn a_followed_file_goes_on_in_the_middle_of_a_later_table() {
+fn followed_file_resumes_in_the_middle_of_a_later_table() {
     for seed in 0..60 {
         let mut rng = SmallRng::seed_from_u64(seed);
         let dir = TempDir::new().unwrap();
@@ -134,7 +135,7 @@ fn a_followed_file_goes_on_in_the_middle_of_a_later_table() {
         let mut source = None;
         while at < text.len() {
             let line_end = |from: usize| text[from..].find('\n').map_or(text.len(), |end| from + end + 1);
-            // A title comes with the header below it.
+            // Append a title line only together with the header that follows it.
             let mut end = line_end((at + rng.random_range(1..9_000)).min(text.len() - 1));
             while text[at..end].ends_with("Pump 2\n") || text[at..end].ends_with("\"Pump 2\";;\n") {
                 end = line_end(end);

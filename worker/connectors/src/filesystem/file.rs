@@ -1,4 +1,4 @@
-//! One file being written: plain, gzip or zstd, with the length and crc of what reaches the disk.
+//! Writes one plain, gzip or zstd file, and tracks the length and crc of the bytes on disk.
 
 use crate::error::{Error, Result};
 use ef_proto::connector::Compression;
@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-/// An error with the operation and the path. A full disk can be retried; a missing permission cannot.
+/// Builds an error that names the operation and the path. A full disk can be retried; a missing permission cannot.
 pub(super) fn cannot(what: &str, path: &Path, error: &io::Error) -> Error {
     use io::ErrorKind::{IsADirectory, NotADirectory, PermissionDenied, ReadOnlyFilesystem};
     let ours = matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | NotADirectory | IsADirectory);
@@ -47,7 +47,7 @@ impl Write for Counted {
 }
 
 impl Writing {
-    /// None: a file with this name exists.
+    /// Creates the file; None if a file with this name exists.
     pub fn create(path: PathBuf, compression: Compression) -> Result<Option<Writing>> {
         let file = match File::options().write(true).create_new(true).open(&path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(None),

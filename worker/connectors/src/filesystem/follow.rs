@@ -1,9 +1,9 @@
-//! Follows a path while its files grow, are rotated, copied, compressed, replaced and deleted. A scan at every interval
-//! gathers the facts (`survey`), `identity` decides which file is which, and what it decided is carried out here: lanes are
-//! opened for files with new rows, and closed for those that are quiet.
+//! Follows a path while its files grow, or are rotated, copied, compressed, replaced and deleted. A periodic scan
+//! inspects the files (`survey`), `identity` decides which file is which, and this module applies the decisions: it
+//! opens partitions for files with new rows, and closes those of idle files.
 //!
-//! A checkpoint is resumed by a scan, too, so that all of that may happen while the job is stopped. Each file belongs to one
-//! subtask, by its first row: a copy belongs to the one that knows the original.
+//! Restoring a checkpoint also starts with a scan, so all these changes may happen while the job is stopped. Each file
+//! is assigned to a subtask by its first row, so a copy goes to the subtask that knows the original.
 
 use super::identity::{self, CHANCE_BYTES, Fate, Found, Kind, Known};
 use super::input::Input;
@@ -33,7 +33,7 @@ pub(super) struct Monitor {
     pub interval_ms: i64,
     pub next_scan: i64,
     pub survey: Survey,
-    /// The inputs are all files of a checkpoint. The first scan keeps those of this subtask.
+    /// Whether `inputs` still has all files of a restored checkpoint. The first scan keeps only those of this subtask.
     pub restored: bool,
     /// Bytes of files that were deleted before they were read.
     pub lost_bytes: u64,
@@ -62,12 +62,12 @@ impl FilesystemSource {
         if self.look_beside(&mut monitor.survey, &mut found, &decisions.fates, now) {
             decisions = self.decide(&found, monitor.restored);
         }
-        // File sizes change below, and so do the indices of `inputs`.
+        // Invalidate the cached metadata columns: the following code changes file sizes and the indices of `inputs`.
         self.constants = None;
         for (index, fate) in decisions.fates.iter().enumerate() {
             match *fate {
                 Fate::GoesOn(f) => self.inputs[index].goes_on(&found[f], now),
-                // The open handle has nothing more than the file at the path.
+                // Close the handle: it has no more data than the file at the path.
                 Fate::Waits => self.inputs[index].close(),
                 Fate::Refused(f) => return Err(refused(&self.inputs[index], &found[f].file)),
                 Fate::Replaced(f) => {
@@ -161,7 +161,7 @@ impl FilesystemSource {
         identity::decide(&known, found, &mut |k, f| self.inputs[k].compare(&found[f]))
     }
 
-    /// A known file was not found. Its content can still be read if it is open and was not truncated.
+    /// Handles a known file that the scan did not find. Its content can still be read if it is open and was not truncated.
     fn gone(&mut self, index: usize, found: &[Found], monitor: &mut Monitor, now: i64) {
         let input = &mut self.inputs[index];
         input.missing = input.missing.saturating_add(1);
@@ -209,7 +209,8 @@ impl FilesystemSource {
                         && survey.unchanged_ms(path, now) >= CUT_OFF_MS
                         && survey.tell(path) =>
                 {
-                    let what = format!("file \"{path}\": the packed data is cut off before the end of its first row");
+                    let what =
+                        format!("file \"{path}\": the compressed data is cut off before the end of its first row");
                     self.cut_off(Error::invalid(what))?;
                 }
                 _ => {}
@@ -225,7 +226,7 @@ impl FilesystemSource {
         errors.into_iter().try_for_each(|error| self.cut_off(error))
     }
 
-    /// Opens a lane for a file that has new rows, and closes the lane of a quiet file.
+    /// Opens a partition for a file that has new rows, and closes the partition of an idle file.
     fn wake(&mut self, index: usize, is_there: bool, monitor: &Monitor, now: i64) {
         let input = &mut self.inputs[index];
         let size = input.file.size;
@@ -277,7 +278,8 @@ impl FilesystemSource {
                 monitor.lost_bytes += input.unread();
                 let (path, bytes) = (&input.file.path, input.unread());
                 tracing::error!(
-                    "table \"{table}\": file \"{path}\" ends with {bytes} bytes without a line end; they are no row"
+                    "table \"{table}\": file \"{path}\" ends with {bytes} bytes without a line end; they are \
+                     not a row"
                 );
             }
             false
@@ -303,7 +305,7 @@ impl FilesystemSource {
                 old.check(&here)?;
             }
             let codec = old.codec.unwrap_or_else(|| Codec::of(&old.path, self.options.compression));
-            // The old size, so that the scan notices what was appended since.
+            // Use the checkpointed size, so that the scan notices what was appended since.
             let file = File {
                 size: old.size,
                 modified_ms: 0,

@@ -1,6 +1,6 @@
 //! A simulation of log files over the real source: files grow, are rotated, copied, truncated, compressed, pulled by rsync
 //! and saved by editors, with scans, checkpoints, crashes and restarts in between, all from one seed. The model is naive:
-//! every line that was ever written comes exactly once.
+//! every line that was ever written must be read exactly once.
 
 use super::FilesystemSource;
 use super::source_tests::{Setup, numbers, run, setup};
@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 const INTERVAL: i64 = 1000;
 
-/// How one log is rotated.
+/// The naming scheme of a log's rotated files.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Rotation {
     /// `x.log.1`, `x.log.2` …
@@ -30,12 +30,12 @@ struct World {
     directory: TempDir,
     setup: Setup,
     sources: Vec<FilesystemSource>,
-    /// Rows that came, those behind the last checkpoint included.
+    /// All rows read, including those after the last checkpoint.
     rows: Vec<i64>,
-    /// The last checkpoint: positions, and how many rows had come.
+    /// The last checkpoint: the source positions, and the number of rows read by then.
     checkpoint: (Vec<Vec<u8>>, usize),
     next: i64,
-    /// For file times: what changes is newer, however fast the simulation runs.
+    /// Logical clock for modification times, so that a changed file is newer however fast the simulation runs.
     ticks: u64,
     day: u32,
     story: Vec<String>,
@@ -60,7 +60,7 @@ impl World {
         self.story.push(what.into());
     }
 
-    /// Gives a file that has changed a time of its own.
+    /// Gives a changed file a new, unique modification time.
     fn touch(&mut self, path: &Path) {
         self.ticks += 1;
         let time = SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000 + self.ticks);
@@ -85,7 +85,7 @@ impl World {
         self.touch(&path);
     }
 
-    /// Perhaps the source looks now, in the middle of what is being done.
+    /// Randomly lets the source scan in the middle of a file operation.
     fn pause(&mut self) {
         if self.rng.random_bool(0.25) {
             self.scan();
@@ -114,7 +114,7 @@ impl World {
         self.checkpoint = (positions, self.rows.len());
     }
 
-    /// Stops without a word; what came since the last checkpoint comes again.
+    /// Simulates a crash and restart: rows read since the last checkpoint are read again.
     fn crash(&mut self) {
         self.rows.truncate(self.checkpoint.1);
         let parallelism = self.rng.random_range(1..4);
@@ -123,7 +123,7 @@ impl World {
         self.sources = (0..parallelism).map(|index| open(index).unwrap()).collect();
     }
 
-    /// All that is written has been read, and is in a checkpoint: files may be deleted.
+    /// Reads and checkpoints everything written so far, so that files may be deleted.
     fn settle(&mut self) {
         (0..3).for_each(|_| self.scan());
         self.take_checkpoint();
@@ -162,7 +162,7 @@ impl World {
         fs::remove_file(self.path(name)).unwrap();
     }
 
-    /// Frees the name for a log's newest rotated file, moving the others up.
+    /// Frees the name for a log's newest rotated file by renumbering the older ones, and returns it.
     fn make_room(&mut self, log: &str, rotation: Rotation) -> String {
         if rotation == Rotation::Dates {
             self.day += 1;
@@ -225,7 +225,7 @@ impl World {
             let hidden = self.path(".new");
             fs::write(&hidden, &text).unwrap();
             self.touch(&hidden);
-            // A few equal bytes may be equal by chance.
+            // Scan first, so that enough is read: a few equal bytes could be a coincidence.
             self.scan();
             if text.len() > 200 && self.rng.random_bool(0.5) {
                 self.rename(log, &format!("{log}~"));

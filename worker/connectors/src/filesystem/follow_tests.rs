@@ -1,4 +1,4 @@
-//! What a followed path promises while its files grow, are renamed, replaced and deleted.
+//! Guarantees for a followed path while its files grow, or are renamed, replaced and deleted.
 
 use super::FilesystemSource;
 use super::source_tests::{Setup, numbers, run, setup};
@@ -55,7 +55,7 @@ impl Followed {
         fs::rename(self.path(from), self.path(to)).unwrap();
     }
 
-    /// The rows that the next scan brings, sorted.
+    /// Runs the next scan and returns the rows read, sorted.
     fn try_scan(&mut self) -> Result<Vec<i64>> {
         self.setup.clock.fetch_add(INTERVAL, Ordering::Relaxed);
         let (rows, end) = run(&mut self.source, usize::MAX);
@@ -72,7 +72,7 @@ impl Followed {
         self.try_scan().unwrap_err().message
     }
 
-    /// A restart from here, at another parallelism: what all subtasks read first, sorted.
+    /// Restores all subtasks from `position` at this parallelism, and returns the rows that they read first, sorted.
     fn restart(&self, parallelism: u32, position: &[u8]) -> Result<Vec<i64>> {
         let mut all = Vec::new();
         for index in 0..parallelism {
@@ -102,7 +102,7 @@ fn a_file_moved_over_another_of_the_same_size_is_read_from_its_start() {
         }
         followed.append(".new", rows(30..42));
         followed.rename(".new", "a");
-        assert_eq!(followed.scan(), (30..42).collect::<Vec<_>>(), "lane closed: {closed}");
+        assert_eq!(followed.scan(), (30..42).collect::<Vec<_>>(), "partition closed: {closed}");
         assert_eq!(followed.scan(), NONE);
         let position = followed.source.position().unwrap();
         assert_eq!(followed.restart(3, &position).unwrap(), NONE);
@@ -125,7 +125,7 @@ fn a_rotation_within_one_interval_loses_no_row() {
             followed.rename("a.log", "a.log.1");
             followed.append("a.log", rows([3]));
             assert_eq!(followed.scan(), [2, 3], "{pattern} after {quiet_scans} quiet scans");
-            // The writer has not noticed yet.
+            // The writer has not noticed the rotation yet, and appends to the renamed file.
             followed.append("a.log.1", rows([4]));
             followed.append("a.log", rows([5]));
             assert_eq!(followed.scan(), [4, 5], "{pattern}");
@@ -140,7 +140,7 @@ fn a_rotation_within_one_interval_loses_no_row() {
 }
 
 #[test]
-fn a_single_followed_file_may_be_away_for_a_moment() {
+fn single_followed_file_may_be_missing_briefly() {
     let mut followed = follow("");
     followed.append("a", rows([1]));
     followed.setup.path = followed.path("a").to_str().unwrap().into();
@@ -230,7 +230,7 @@ fn a_copy_in_the_place_of_a_file_is_read_on_and_positions_of_older_builds_too() 
 }
 
 #[test]
-fn positions_of_older_builds_go_on() {
+fn positions_of_older_builds_are_restored() {
     let mut followed = follow("");
     followed.append("a.log", rows([1, 2]));
     followed.append("b.log", rows([3]));
@@ -318,7 +318,7 @@ fn rows_that_are_gone_before_they_were_read_are_counted() {
     followed.append("a", rows([2, 3]));
     followed.setup.clock.fetch_add(INTERVAL, Ordering::Relaxed);
     followed.source.scan().unwrap();
-    // The scan has seen them; the file is emptied before they are read.
+    // The scan has seen the new rows, but the file is truncated before they are read.
     fs::File::create(followed.path("a")).unwrap();
     (0..4).for_each(|_| assert_eq!(followed.scan(), NONE));
     assert_eq!(counted(&followed.source)[Counter::LostBytes], 16);
@@ -409,7 +409,7 @@ fn a_file_that_was_changed_within_what_was_read_is_refused() {
     assert!(message.contains("was changed within the"), "{message}");
     let message = followed.restart(1, &position).unwrap_err().message;
     assert!(message.contains("was changed within the"), "{message}");
-    // Cut back: whoever copies it anew has a while to go on.
+    // A truncated file gets a grace period, because it may be in the middle of being copied again.
     fs::write(followed.path("a"), rows(0..900)).unwrap();
     (0..9).for_each(|_| assert_eq!(followed.scan(), NONE));
     fs::write(followed.path("a"), rows(0..1001)).unwrap();
@@ -460,13 +460,13 @@ fn a_file_that_was_empty_when_it_was_found_is_recognised_by_what_was_read_since(
 }
 
 #[test]
-fn what_vanishes_below_a_followed_directory_is_passed_over() {
+fn files_that_vanish_in_a_followed_directory_are_skipped() {
     let mut followed = follow("");
     std::os::unix::fs::symlink(followed.path("nowhere"), followed.path("link")).unwrap();
     followed.append("a", rows([1]));
     followed.append("b", rows([2]));
     followed.setup.clock.fetch_add(INTERVAL, Ordering::Relaxed);
-    // The scan has found both; one is deleted before it is opened.
+    // The scan has found both files; one is deleted before it is opened.
     assert!(matches!(followed.source.poll(&[]).unwrap(), Polled::Opened(0)));
     fs::remove_file(followed.path("a")).unwrap();
     let (read, end) = run(&mut followed.source, usize::MAX);
@@ -513,7 +513,7 @@ fn a_packed_file_that_is_still_being_written_is_read_on_when_it_grows() {
 }
 
 #[test]
-fn lane_numbers_are_used_again() {
+fn partition_numbers_are_reused() {
     let mut followed = follow("");
     for round in 0..20 {
         followed.append(&format!("f{round}"), rows([round]));

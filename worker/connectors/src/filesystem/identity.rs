@@ -1,29 +1,29 @@
-//! Which file is which: the rules by which a followed path is understood from one scan to the next, and from a checkpoint
-//! to a restart. Pure: facts in, decisions out; `follow` gathers the facts and carries the decisions out.
+//! Decides which file is which in a followed path, from one scan to the next and from a checkpoint to a restart. This
+//! is a pure function: `follow` gathers its input and applies its decisions.
 //!
-//! A file is its content, not its name or its inode. A known file, of which rows were read, goes on
+//! A file is identified by its content, not by its name or inode. A known file, from which rows were read, continues
 //!
-//! 1. at its path, if what is there begins with all that was read: it grew, or was replaced by a longer copy of itself
+//! 1. at its path, if the file there begins with all that was read: it grew, or was replaced by a longer copy of itself
 //!    (rsync, an editor, a file system whose inode numbers change)
-//! 2. else under the name that its inode has now: it was renamed
-//! 3. else in a copy that is named after it: it was copied and emptied, or compressed, while it was rotated
+//! 2. else under the current name of its inode: it was renamed
+//! 3. else in a copy that is named after it: rotation copied and truncated it, or compressed it
 //!
-//! Else it is gone, and rows that were not read are lost. What is at its path then is a new file, read from its start.
+//! Otherwise it is gone, and its unread rows are lost. A file at its path is then a new file, which is read from its start.
 //!
-//! Every other file is new, unless it is a copy of a known one that is still there: then its rows are known. A copy that
-//! has more than its original, or goes on differently, is a new file.
+//! Every other file is new, unless it is a copy of a known file that still exists, whose rows are not read again. A
+//! copy that is longer than its original, or continues differently, is a new file.
 //!
-//! While the job was stopped a file may have been rotated several times. If the known one is found beside the followed path,
-//! files that are named after it and were written later are new, too.
+//! While the job was stopped, a file may have been rotated several times. If the known file is found beside the
+//! followed path, files that are named after it and were written later are also new.
 //!
-//! Two cases cannot be decided. A file that was cut back to a part of what had been read, or changed within it, is refused
-//! if at least its first kilobyte is the same. With less in common it is taken for a new file, and that is told.
+//! Two cases are ambiguous. A file that was truncated to a part of what had been read, or changed within that part, is
+//! refused if at least its first kilobyte is the same. With less in common it is treated as a new file, with a warning.
 
 use super::listing::{Codec, File, Id};
 use super::names;
 use std::collections::{HashMap, HashSet};
 
-/// Two different files do not begin with this many equal bytes by chance.
+/// Two different files are assumed never to begin with this many equal bytes by coincidence.
 pub(super) const CHANCE_BYTES: u64 = 64;
 
 /// A file whose content the source knows.
@@ -37,7 +37,7 @@ pub(super) struct Known<'a> {
     pub read: u64,
     /// Its open handle shows that it still has a name in some directory.
     pub has_name: bool,
-    /// Size and modification time of a file that several scans did not find.
+    /// The last known size and modification time, if several scans did not find the file.
     pub left: Option<(u64, i64)>,
     /// The file comes from a checkpoint, and this is the first scan.
     pub resumed: bool,
@@ -51,9 +51,9 @@ pub(super) struct Found {
     pub followed: bool,
     /// Checksum of its first row (see `content`); None while the row is incomplete.
     pub row: Option<u32>,
-    /// The file has not changed since the last scan.
+    /// Whether the file is unchanged since the last scan.
     pub paused: bool,
-    /// The file has not changed for so long that it is complete.
+    /// Whether the file has been unchanged for so long that it counts as complete.
     pub settled: bool,
 }
 
@@ -69,7 +69,7 @@ impl Found {
 pub(super) enum Content {
     /// The file begins with everything that was read.
     Continues,
-    /// The file is a part of what was read. `much`: at least the first kilobyte is the same.
+    /// The file is a prefix of what was read. `much`: at least the first kilobyte is the same.
     Shorter { much: bool },
     /// The first row is the same, but a later one differs.
     Changed { much: bool },
@@ -77,12 +77,12 @@ pub(super) enum Content {
     Other,
 }
 
-/// What happened to a known file.
+/// The decision about a known file after a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
     /// The known file continues in this found file.
     GoesOn(usize),
-    /// The file at its path is shorter than what was read, and is still being written: it may be copied anew.
+    /// The file at its path is shorter than what was read, and is still being written: a new copy may be in progress.
     Waits,
     /// The found file at its path was truncated or changed.
     Refused(usize),
@@ -91,7 +91,7 @@ pub(super) enum Fate {
     Gone,
 }
 
-/// What a found file is.
+/// The classification of a file that a scan has found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     /// The found file continues a known one.
@@ -99,9 +99,9 @@ pub(super) enum Kind {
     New,
     /// A copy of this known file, which is still there.
     Copy(usize),
-    /// Another name of a file that is already in the list.
+    /// A link to a file that is already in the list.
     Link,
-    /// Read after a later scan: the file has no row yet, or may turn out to be a copy.
+    /// Deferred to a later scan: the file has no row yet, or may turn out to be a copy.
     Later,
 }
 
@@ -165,12 +165,12 @@ pub(super) fn decide(known: &[Known], found: &[Found], content: &mut dyn FnMut(u
         }
         let alike = match it.row {
             Some(_) => by_row.get(&it.row).cloned().unwrap_or_default(),
-            // Checkpoints of older builds do not have the row.
+            // Checkpoints of older builds have no checksum of the first row.
             None => (0..found.len()).collect(),
         };
         let others = alike.into_iter().filter(|f| !taken.contains(f) && found[*f].file.path != it.path);
         let copies = others.filter(|f| names::is_successor(&found[*f].file.path, it.path));
-        // An uncompressed copy can be read on at once.
+        // Prefer an uncompressed copy, in which reading can resume immediately.
         copies.filter(|f| content(k, *f) == Content::Continues).min_by_key(|f| (found[*f].length().is_none(), *f))
     });
     let fate = |(k, it): (usize, &Known)| {
@@ -241,7 +241,7 @@ fn kinds(
         kinds[*f] != Kind::Known && it.followed && it.row.is_some() && !waiting.contains(it.file.path.as_str())
     };
     let mut open: Vec<usize> = (0..found.len()).filter(is_open).collect();
-    // Originals before their copies.
+    // Sort originals before their copies.
     open.sort_by_key(|f| (found[*f].length().is_none(), found[*f].file.path.len()));
     let mut new_by_row: HashMap<Option<u32>, Vec<usize>> = HashMap::new();
     for f in open {

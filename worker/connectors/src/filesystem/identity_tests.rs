@@ -1,15 +1,15 @@
-//! The rules of `identity`, one case a line of the table: what is known, what is there, and what that means.
+//! Tests the rules of `identity`. Each case has a known file, the files that a scan found, and the expected decisions.
 
 use super::identity::{Content, Fate, Found, Kind, Known, decide};
 use super::listing::{Codec, File};
 use Content::{Changed, Continues, Other, Shorter};
 
-/// A known file of 1000 read bytes with first row 7, at a path and with an inode.
+/// A known file at this path and inode, with 1000 bytes read and first-row checksum 7.
 fn known(path: &'static str, inode: u64) -> Known<'static> {
     Known { path, id: (1, inode), row: Some(7), read: 1000, has_name: false, left: None, resumed: false }
 }
 
-/// A found file with how it compares to the first known one.
+/// A scanned file, and how its content compares with the first known file.
 fn found(path: &str, inode: u64, content: Content) -> (Found, Content) {
     let codec = if path.ends_with(".gz") { Codec::Gzip } else { Codec::Plain };
     let file = File { path: path.into(), size: 1000, modified_ms: 5, id: (1, inode), regular: true, codec };
@@ -25,25 +25,25 @@ fn check(known: Known, there: Vec<(Found, Content)>, fate: Fate, kinds: &[Kind])
 }
 
 #[test]
-fn a_known_file_goes_on_where_its_content_is() {
+fn known_file_continues_where_its_content_is() {
     let log = || known("d/x.log", 1);
     check(log(), vec![found("d/x.log", 1, Continues)], Fate::GoesOn(0), &[Kind::Known]);
-    // Renamed, and a new one has its name.
+    // The file was renamed, and a new file has its name.
     let rotated = || vec![found("d/x.log", 2, Other), found("d/x.log.1", 1, Continues)];
     check(log(), rotated(), Fate::GoesOn(1), &[Kind::New, Kind::Known]);
-    // Replaced by a longer copy, also while the old one lies beside it.
+    // The file was replaced by a longer copy, with or without a backup of the old one.
     check(log(), vec![found("d/x.log", 2, Continues)], Fate::GoesOn(0), &[Kind::Known]);
     let saved = vec![found("d/x.log", 2, Continues), found("d/x.log~", 1, Continues)];
     check(log(), saved, Fate::GoesOn(0), &[Kind::Known, Kind::Copy(0)]);
-    // Copied and emptied; compressed; both.
+    // The file was copied and truncated; the copy may be compressed.
     for copy in ["d/x.log.1", "d/x.log.1.gz", "d/x-20261220.log"] {
         let there = vec![found("d/x.log", 1, Other), found(copy, 3, Continues)];
         check(log(), there, Fate::GoesOn(1), &[Kind::New, Kind::Known]);
         check(log(), vec![found(copy, 3, Continues)], Fate::GoesOn(0), &[Kind::Known]);
     }
-    // A file with another name is another file, whatever it holds.
+    // A file with an unrelated name is a new file, whatever its content.
     check(log(), vec![found("d/y.log", 3, Continues)], Fate::Gone, &[Kind::New]);
-    // It has left the followed path, and its successor begins alike.
+    // The file was moved out of the followed path, and its successor begins with the same bytes.
     let short = Known { read: 10, has_name: true, ..log() };
     check(short, vec![found("d/x.log", 2, Continues)], Fate::Gone, &[Kind::New]);
 }
@@ -78,21 +78,21 @@ fn a_copy_of_a_known_file_is_not_read() {
     }
     let differs = vec![home(), found("d/x.log.1", 3, Changed { much: true })];
     check(log(), differs, Fate::GoesOn(0), &[Kind::Known, Kind::New]);
-    // One that has more is no copy, unless the original was listed before both grew.
+    // A longer file is not a copy, unless the original was listed before both grew.
     for (paused, kind) in [(false, Kind::Later), (true, Kind::New)] {
         let (mut longer, content) = found("d/x.log.1", 3, Continues);
         (longer.file.size, longer.paused) = (2000, paused);
         check(log(), vec![home(), (longer, content)], Fate::GoesOn(0), &[Kind::Known, kind]);
     }
-    // Another name of the same file.
+    // A link to the same file.
     check(log(), vec![home(), found("d/current", 1, Continues)], Fate::GoesOn(0), &[Kind::Known, Kind::Link]);
-    // Of two new files that begin alike, the copy waits until the original is known.
+    // When two new files begin with the same row, the copy is deferred until the original is known.
     let there = vec![found("d/z.log.1.gz", 4, Other), found("d/z.log.1", 3, Other)];
     check(log(), there, Fate::Gone, &[Kind::Later, Kind::New]);
 }
 
 #[test]
-fn what_cannot_be_decided_waits_and_is_refused_or_told() {
+fn ambiguous_file_waits_and_is_refused_or_reported() {
     let log = || known("d/x.log", 1);
     let settled = |content| {
         let (found, content) = found("d/x.log", 1, content);
@@ -104,11 +104,11 @@ fn what_cannot_be_decided_waits_and_is_refused_or_told() {
         check(log(), settled(Shorter { much }), fate, &[kind]);
         check(log(), settled(Changed { much }), fate, &[kind]);
     }
-    // It was deleted a while ago: what is there now was made again.
+    // The file was deleted a while ago, so the file now at its path is a new one.
     let left = Known { left: Some((1000, 4)), ..log() };
     check(left.clone(), vec![found("d/x.log", 2, Continues)], Fate::Gone, &[Kind::New]);
     check(left.clone(), settled(Shorter { much: true }), Fate::Gone, &[Kind::New]);
-    // Or it was only away, with its disk.
+    // With the same modification time, the file was only unavailable, for example with its disk.
     let away = Known { left: Some((1000, 5)), ..log() };
     check(away, vec![found("d/x.log", 2, Continues)], Fate::GoesOn(0), &[Kind::Known]);
 }

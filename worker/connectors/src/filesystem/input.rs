@@ -1,4 +1,4 @@
-//! A file of a subtask: what is left to read of it, and how it is recognised.
+//! One input file of a source subtask: its remaining chunks, and the checksums that identify it.
 
 use super::content::{self, Piece};
 use super::identity::{Content, Found};
@@ -16,58 +16,59 @@ use std::sync::Arc;
 
 pub(super) struct Input {
     pub file: File,
-    /// Length and crc32 of the first bytes: of those that were read, up to a kilobyte, if the file is followed.
+    /// Length and crc32 of the file's first bytes. For a followed file these are the bytes read so far, up to a kilobyte.
     pub head: (u64, u32),
-    /// What is left to read, in order. A followed file has one chunk without end.
+    /// The chunks that are left to read, in order. A followed file has one unbounded chunk.
     pub chunks: VecDeque<Chunk>,
     pub lane: Option<Lane>,
-    /// The open file. A followed file stays open while its lane is closed, so that rows can be read that are appended
-    /// before it is renamed or deleted.
+    /// The open file. A followed file stays open while its partition is closed, so that rows appended before a rename
+    /// or deletion can still be read.
     pub handle: Option<Arc<fs::File>>,
-    /// The poll that last read the file.
+    /// The number of the poll that last read the file.
     pub used: u64,
-    /// Followed: the end of the bytes that were read, including an incomplete last line.
+    /// For a followed file: the end of the bytes that were read, including an incomplete last line.
     pub seen: u64,
-    /// Followed: number of consecutive scans that did not find the file.
+    /// For a followed file: the number of consecutive scans that did not find it.
     pub missing: u32,
-    /// Followed: checksum of its first row, the same for all copies (see `content`).
+    /// For a followed file: the checksum of its first row, which is the same for all copies (see `content`).
     pub row: Option<u32>,
-    /// Followed: the last bytes that were read.
+    /// For a followed file: the checksum of the last bytes that were read.
     pub tail: Option<Piece>,
-    /// Followed: the file was moved out of the followed path, and may still be written to.
+    /// For a followed file: whether it was moved out of the followed path. It may still be written to.
     pub away: bool,
-    /// Followed: when the file last grew.
+    /// For a followed file: when it last grew.
     pub grown_at: i64,
-    /// Followed: its compressed data ends in the middle.
+    /// For a followed file: set if its compressed data is truncated.
     pub cut: Option<Cut>,
     pub lines: Lines,
     /// The encoding and layout of the file, once its head was read.
     pub form: Option<Arc<Form>>,
-    /// The offset up to which headers were searched, and the layout after the last one. `seeks`: the open chunk needs
-    /// the layout.
+    /// The offset up to which headers were searched, and the layout of the last header found. `seeks` is set while the
+    /// open chunk still needs its layout.
     pub headers: (u64, Option<Box<Layout>>),
     pub seeks: bool,
-    /// For a file whose rows are out of order and that is read from front to back: pairs of an offset and the least
-    /// time of the rows from there on.
+    /// For an out-of-order file that is read sequentially: pairs of an offset and the minimum event time of the rows
+    /// from there on.
     pub least: Vec<(u64, i64)>,
-    /// The watermark of its rows at the last checkpoint.
+    /// The file's watermark at the last checkpoint.
     pub reached: Option<i64>,
 }
 
-/// Compressed data that ended in the middle at the last attempt.
+/// Records that a file's compressed data was truncated at the last attempt to read it.
 pub(super) struct Cut {
     pub error: Error,
     pub since: i64,
     pub told: bool,
 }
 
-/// An open lane.
+/// The open source partition of one file, which has its own watermark.
 pub(super) struct Lane {
     pub number: usize,
     pub reader: Option<Reader>,
-    /// Followed: when the file last had something to read.
+    /// For a followed file: the time since which it has had nothing to read.
     pub quiet_since: Option<i64>,
-    /// The lane is skipped until the others have been read: its pipe is empty, or a very long row is being skipped.
+    /// Whether the partition is skipped until the others have been read: its pipe is empty, or a very long row is being
+    /// discarded.
     pub rests: bool,
     pub done: bool,
 }
@@ -76,7 +77,7 @@ impl Input {
     pub fn new(file: File, head: (u64, u32), chunks: Vec<Chunk>) -> Input {
         let seen = match file.codec {
             Codec::Plain => chunks[0].at.unwrap_or(0),
-            // The file was read to the end that it had then.
+            // The compressed file was already read to its end.
             _ if chunks[0].end != OPEN_END => file.size,
             _ => 0,
         };
@@ -103,7 +104,7 @@ impl Input {
         }
     }
 
-    /// Takes over what the scout has found out about its rows.
+    /// Applies the result of the scout's pre-scan of this file.
     pub fn expect(&mut self, found: scout::Found) {
         match found {
             scout::Found::Ordered => {}
@@ -112,7 +113,7 @@ impl Input {
         }
     }
 
-    /// The least time of the remaining rows, if the scout has read the whole file.
+    /// The minimum event time of the remaining rows, if the scout has scanned the whole file.
     pub fn least_ahead(&self) -> Option<i64> {
         let at = self.chunks.front()?.at.unwrap_or(0);
         match self.least.partition_point(|(from, _)| *from <= at) {
@@ -225,7 +226,7 @@ impl Input {
         file.size >= self.read_bytes() && file.head(Some(self.head.0)).is_ok_and(|head| head == self.head)
     }
 
-    /// Whether this file still has the last of the first `length` bytes of a copy at the same offset.
+    /// Whether this file has the same bytes as `copy` just before offset `length`.
     fn has_in_its_place(&self, copy: &fs::File, length: u64) -> bool {
         let Ok(Some(last)) = Piece::before(copy, length) else { return false };
         let Ok(original) = listing::open(&self.file.path) else { return true };
@@ -263,14 +264,14 @@ impl Input {
         (self.head, self.file) = (head, file.clone());
     }
 
-    /// The rows that were read belong to another file: this one is read from its start.
+    /// Resets the file to be read from its start, because the rows read so far belong to another file.
     pub fn begin_anew(&mut self) {
         self.close();
         (self.seen, self.head, self.tail) = (0, (0, 0), None);
         self.chunks = [Chunk::new(0, OPEN_END)].into();
     }
 
-    /// Closes the file; its lane stays open.
+    /// Closes the file; its partition stays open.
     pub fn close(&mut self) {
         self.handle = None;
         if let Some(lane) = &mut self.lane {

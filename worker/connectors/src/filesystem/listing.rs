@@ -1,4 +1,4 @@
-//! Which files a path means, in the order of their names, and what identifies each of them.
+//! Lists the files that a path matches, sorted by name, with the metadata that identifies each.
 
 use crate::error::{Context, Error, Result};
 use crate::journal::read_at;
@@ -16,7 +16,7 @@ pub(super) const HEAD_BYTES: u64 = 1024;
 /// Device and inode.
 pub(super) type Id = (u64, u64);
 
-/// How the bytes of a file are packed.
+/// The compression of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Codec {
     Plain,
@@ -44,7 +44,7 @@ pub(super) struct File {
     pub path: String,
     pub size: u64,
     pub modified_ms: i64,
-    /// Device and inode. Other names of the file have the same; so may another file, after this one was deleted.
+    /// Device and inode. Links to the file have the same id, and it may be reused after the file is deleted.
     pub id: Id,
     /// False for pipes and devices, which have no size and cannot be read twice.
     pub regular: bool,
@@ -111,7 +111,7 @@ pub(super) fn list(path: &str, compression: Compression, gone: Gone) -> Result<V
     let mut paths = Vec::new();
     if is_glob {
         let options = glob::MatchOptions { require_literal_leading_dot: true, ..Default::default() };
-        let matches = glob::glob_with(path, options).invalid(|| format!("path \"{path}\" is no valid glob"))?;
+        let matches = glob::glob_with(path, options).invalid(|| format!("path \"{path}\" is not a valid glob"))?;
         for found in matches {
             match found {
                 Err(error) if gone != Gone::Refused && error.error().kind() == ErrorKind::NotFound => {}
@@ -137,8 +137,8 @@ pub(super) fn list(path: &str, compression: Compression, gone: Gone) -> Result<V
     Ok(files)
 }
 
-/// The file itself, or the files in a directory and below whose names begin with neither `.` nor `_`. `may_go`: a
-/// missing file or a broken link gives no files.
+/// Collects the file itself, or recursively the files in a directory whose names begin with neither `.` nor `_`.
+/// `may_go`: a missing file or a broken link is ignored.
 fn walk(path: &Path, gone: Gone, may_go: bool, into: &mut Vec<String>) -> Result<()> {
     let shown = || format!("path \"{}\"", path.display());
     let missing = |error: &io::Error| may_go && error.kind() == ErrorKind::NotFound;

@@ -1,9 +1,9 @@
-//! The note that a subtask's files were published: `.published-<job>-<subtask>`, which holds the newest such epoch.
+//! Marker files `.published-<job>-<subtask>`, which hold the newest epoch whose files a subtask has published.
 //!
-//! Taking finished files out of a sink's directory is what they are there for. At a restore a file of the checkpoint
-//! that has neither its hidden nor its final name is then either such a file or a lost one; the note tells which. It is
-//! written after the renames are on disk, so that it never promises too much; it only ever speaks of the newest epoch,
-//! and a start from an older one, or from none, takes it back.
+//! Consumers may remove published files from a sink's directory. So at a restore, a checkpointed file that exists under
+//! neither its hidden nor its final name was either consumed or lost; the marker distinguishes the two. It is written
+//! after the renames are durable, so it never claims too much. It holds only the newest epoch, and is rolled back when
+//! a job starts from an older checkpoint or from scratch.
 
 use super::file::cannot;
 use super::pending::sync_directory;

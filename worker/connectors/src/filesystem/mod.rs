@@ -1,4 +1,4 @@
-//! `'connector' = 'filesystem'`. Source: one file, all below a directory, or those that a glob matches; plain, gzip
+//! `'connector' = 'filesystem'`. Source: one file, all files under a directory, or those that a glob matches; plain, gzip
 //! or zstd. Sink: files of rows in a directory, visible when their checkpoint has completed.
 
 mod archive;

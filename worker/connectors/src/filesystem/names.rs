@@ -1,7 +1,7 @@
-//! What file names say about copies. Rotation, compression and backups name the copy of a file after it: `x.log` becomes
+//! Recognizes copies of files by their names. Rotation, compression and backups name the copy of a file after it: `x.log` becomes
 //! `x.log.1`, `x.log.2.gz`, `x.log-20261220`, `x-2026-12-20.log.gz`, `x.log.bak` or `x.log~`.
 //!
-//! A name alone proves nothing: `identity` asks for the same content too.
+//! A name alone proves nothing: `identity` also requires the same content.
 
 use std::path::Path;
 
@@ -47,7 +47,7 @@ fn added<'a>(copy: &'a str, original: &str) -> Option<&'a str> {
     copy.strip_suffix(extension)?.strip_prefix(stem)
 }
 
-/// Whether a text is a number, a date, a time or a usual word for backups, after a separator.
+/// Whether the string is a separator followed by a number, a date, a time or a common word for backups.
 fn is_mark(text: &str) -> bool {
     let is_separator = |c: char| ".-_:+~".contains(c);
     let is_part = |part: &str| {

@@ -1,9 +1,10 @@
-//! Files that are written and not yet visible: what a barrier puts into the checkpoint, and how they become visible.
+//! Pending files, which are written but not yet visible: how a barrier records them in the checkpoint, and how they are
+//! published.
 //!
-//! The rule: a file is closed and on disk (fsync of the file and of its directory) before a checkpoint names it; it is
-//! renamed only after that checkpoint is recorded; the rename is repeated at every restore until it is done. A file
-//! with its final name and none with its hidden one has been published. One with neither was published and taken away
-//! if the `marker` of its subtask says so; else rows are lost and nothing may go on.
+//! A file is closed and durable (fsync of the file and of its directory) before a checkpoint references it. It is
+//! renamed only after that checkpoint is recorded, and every restore repeats the rename until it is done. A file that
+//! exists under only its final name has been published. A file that exists under neither name was published and
+//! consumed if its subtask's `marker` covers its epoch; otherwise rows are lost and the job must fail.
 
 use super::file::cannot;
 use crate::error::{Context, Error, Result};
@@ -27,13 +28,13 @@ pub(super) struct Pending {
 /// A sink subtask's part of a checkpoint.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Blob {
-    /// The sink's path in the SQL text. None in checkpoints of older builds.
+    /// The sink's path as written in the SQL. None in checkpoints of older builds.
     #[serde(default)]
     pub path: Option<String>,
     pub pending: Vec<Pending>,
 }
 
-/// What is known about a file that is missing, from its subtask's marker and the checkpoint.
+/// Information from the subtask's marker and the checkpoint that explains why a pending file may be missing.
 pub(super) struct Known<'a> {
     /// The newest epoch that the file's subtask has published.
     pub published: Option<u64>,

@@ -1,7 +1,7 @@
-//! What a checkpoint keeps of a filesystem source: per file how to recognise it, and the chunks that are not done.
+//! The checkpointed state of a filesystem source: for each file, how to recognise it and its unfinished chunks.
 //!
-//! A bounded source forgets chunks that are read to their end: the union over all subtasks is then exactly what is left
-//! to do, at any parallelism. A monitoring source keeps every file, or it would take it for a new one.
+//! A bounded source drops finished chunks, so the union over all subtasks is exactly the remaining work, at any
+//! parallelism. A monitoring source retains every file, which it would otherwise mistake for a new one.
 
 use super::content::Piece;
 use super::listing::{Codec, File};
@@ -26,7 +26,7 @@ pub(super) struct FilePosition {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reached: Option<i64>,
     pub chunks: Vec<Chunk>,
-    /// The first row of a followed file, and the last bytes that were read. None in checkpoints of older builds.
+    /// Checksums of a followed file's first row and of the last bytes read. None in checkpoints of older builds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub row: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -40,7 +40,7 @@ impl FilePosition {
     /// Checks that the file at the path is the same, and has not become shorter.
     pub fn check(&self, file: &File) -> Result<()> {
         if !file.regular {
-            let what = format!("file \"{}\" is no regular file and cannot be read again", self.path);
+            let what = format!("file \"{}\" is not a regular file and cannot be read again", self.path);
             return Err(Error::invalid(what));
         }
         let other = match file.size < self.size {

@@ -1,5 +1,5 @@
-//! The bytes of one chunk, in big sequential reads through one buffer: seeks or decompresses up to a position, finds the
-//! first line of a chunk, and shows the lines that belong to it.
+//! Reads one chunk with large sequential reads through one buffer: seeks or decompresses up to a position, finds the
+//! chunk's first line, and exposes the lines that belong to it.
 
 use super::bytes::{Bytes, window_log_max};
 use super::content::Piece;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// Number of consumed bytes that are kept to identify the read position.
 const LAST_BYTES: usize = 256;
 
-/// The result of reading on.
+/// The result of filling the read buffer.
 pub(super) enum Filled {
     More,
     /// The end of the file for now.
@@ -109,7 +109,7 @@ impl Reader {
         self.offset == piece.from + piece.length && crc32fast::hash(&self.buffer[from..self.head]) != piece.crc32
     }
 
-    /// Starts at the byte before the chunk: if it is a line end, the chunk's first byte begins a line.
+    /// Finds the chunk's first line, starting at the byte before the chunk: if that is a newline, the chunk begins with a line.
     fn find_first_line(&mut self) -> Result<()> {
         loop {
             let have = &self.buffer[self.head..self.tail];
@@ -144,8 +144,8 @@ impl Reader {
         self.offset += bytes as u64;
     }
 
-    /// What `look` makes of the beginning of the file, which is that of what is read now for one that cannot be read
-    /// twice. `grows`: more may be appended.
+    /// Calls `look` with the head of the file. For a file that cannot be read twice, that is the buffered bytes.
+    /// `grows`: more may be appended.
     pub fn with_head<T>(&self, file: &File, handle: &Arc<fs::File>, grows: bool, look: impl FnOnce(Head) -> T) -> T {
         let ended = self.ended && !grows;
         if !file.regular {
@@ -155,7 +155,7 @@ impl Reader {
         }
         let (bytes, whole) = head(file, handle.clone(), HEAD_BYTES);
         let whole = whole && !grows;
-        // An error here is reported by the reader.
+        // Read errors are ignored here; the reader reports them later.
         look(Head { bytes: &bytes, whole, last: whole || ended || bytes.len() == HEAD_BYTES })
     }
 
@@ -164,7 +164,7 @@ impl Reader {
         self.head > 0 && self.buffer[self.head - 1] == b'\n'
     }
 
-    /// All lines of the chunk have been consumed, or the file has ended.
+    /// Whether all lines of the chunk have been consumed, or the file has ended.
     pub fn finished(&self) -> bool {
         self.offset >= self.end || (self.ended && self.head == self.tail)
     }
@@ -270,8 +270,8 @@ impl Reader {
         self.discarded.is_some()
     }
 
-    /// Skips the read bytes up to the row's end. Then returns the row's beginning, and whether a line end closed it.
-    /// `at_once`: does not look for the row's end.
+    /// Skips the buffered bytes up to the end of the discarded row. Once that is reached, returns the row's beginning
+    /// and whether a newline ended it. `at_once`: return without waiting for the row's end.
     pub fn pass_over(&mut self, grows: bool, at_once: bool) -> Option<(Vec<u8>, bool)> {
         let have = &self.buffer[self.head..self.tail];
         let line_end = memchr::memchr(b'\n', have);
@@ -311,7 +311,7 @@ pub(super) fn head(file: &File, handle: Arc<fs::File>, length: usize) -> (Vec<u8
     (bytes, whole)
 }
 
-/// Line ends of a plain file in [from, to). Only counted for line numbers in messages.
+/// Counts the newlines of a plain file in `from..to`, for line numbers in messages.
 pub(super) fn count_lines(path: &str, from: u64, to: u64) -> Result<u64> {
     let shown = || format!("file \"{path}\"");
     let mut file = fs::File::open(path).invalid(shown)?;

@@ -1,10 +1,10 @@
-//! Looks through files before they are read: whether their rows come in the order of time, and if not, where the old
-//! ones are.
+//! The scout pre-scans files before they are read, to find out whether their rows are ordered by event time, and if
+//! not, where the old rows are.
 //!
-//! A few rows from every half megabyte tell a file that is in order. Of any other the whole is looked through, which costs
-//! as much as reading it: then the least time of each of its parts is known. Where it can be read in parts, they are read
-//! from the oldest to the newest, so that few windows are open at once; else event time waits for the last old row.
-//! Packed files are always looked through. Pipes cannot be read twice.
+//! Sampling a few rows every half megabyte identifies an ordered file. Any other file is scanned completely, which
+//! costs as much as reading it and yields the minimum event time of each part. If the file is splittable, its parts are
+//! then read from oldest to newest, so that few windows are open at once; otherwise the watermark waits for the last
+//! old row. Compressed files are always scanned completely. Pipes cannot be read twice.
 
 use super::listing::Codec;
 use super::source::FilesystemSource;
@@ -16,7 +16,7 @@ use arrow_array::RecordBatch;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Tests use smaller files.
+/// Divisor of the sizes below, because tests use smaller files.
 const SCALE: u64 = if cfg!(test) { 1 << 6 } else { 1 };
 
 /// Number of bytes of each sample, and distance between two samples.
@@ -32,26 +32,26 @@ const SCAN_BUFFER_BYTES: usize = 64 << 10;
 const PART_BYTES: u64 = (1 << 20) / SCALE;
 const PARTS_MAX: usize = 512;
 
-/// What the scout has found out about the rows of a file.
+/// The result of pre-scanning a file for the event-time order of its rows.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Found {
-    /// The rows are in the order of time.
+    /// The rows are ordered by event time.
     Ordered,
     /// The parts of the file, sorted by their oldest row.
     Parts(Vec<Chunk>),
-    /// Pairs of an offset and the least time of the rows from there on.
+    /// Pairs of an offset and the minimum event time of the rows from there on.
     Least(Vec<(u64, i64)>),
 }
 
 pub(super) struct Scout {
-    /// Reads the same files, and keeps no rows.
+    /// A second source over the same files, whose rows are discarded.
     source: FilesystemSource,
     file: usize,
     scan: Option<Scan>,
 }
 
 impl Scout {
-    /// None: no file has to be looked through.
+    /// Creates a scout; None if no file needs a pre-scan.
     pub fn new(source: &FilesystemSource) -> Result<Option<Scout>> {
         let unknown = source.inputs.iter().any(|input| input.least_ahead().is_none() && input.file.regular);
         if !unknown || source.options.monitor_interval_ms.is_some() {
@@ -60,12 +60,12 @@ impl Scout {
         Ok(Some(Scout { source: source.again()?, file: 0, scan: None }))
     }
 
-    /// Whether all files were looked through.
+    /// Whether all files have been pre-scanned.
     pub fn is_done(&self) -> bool {
         self.file == self.source.inputs.len()
     }
 
-    /// Looks through the next piece. Some: the number of a file that is done, and the result.
+    /// Scans the next piece. When a file is done, returns its index and the result.
     pub fn step(&mut self, times: &mut dyn Times) -> Result<Option<(usize, Found)>> {
         let file = self.file;
         let found = match &mut self.scan {
@@ -124,7 +124,7 @@ impl Scout {
 }
 
 impl FilesystemSource {
-    /// Starts to look through these chunks of a file. `buffer_bytes`: size of its reads; None: the usual size.
+    /// Starts to pre-scan these chunks of a file. `buffer_bytes`: the read size; None for the default.
     fn begin_scouting(&mut self, file: usize, chunks: Vec<Chunk>, buffer_bytes: Option<usize>) {
         self.end_scouting(file);
         self.scouting = Some(buffer_bytes.unwrap_or(SCAN_BUFFER_BYTES));
@@ -143,7 +143,7 @@ impl FilesystemSource {
         self.events.clear();
     }
 
-    /// The next rows of the file that is being looked through. None: no more rows.
+    /// The next batch of the file that is being pre-scanned; None at its end.
     fn scouted(&mut self, file: usize) -> Result<Option<RecordBatch>> {
         while self.inputs[file].lane.as_ref().is_some_and(|lane| !lane.done) {
             self.polls += 1;
@@ -155,7 +155,7 @@ impl FilesystemSource {
         Ok(None)
     }
 
-    /// The chunk from the next row on, and whether a line begins there. None: these chunks have no more rows.
+    /// The current chunk, positioned at the next row, and whether a line begins there. None if the chunks have no more rows.
     fn scouted_to(&self, file: usize) -> Option<(&Chunk, bool)> {
         let input = &self.inputs[file];
         let reader = input.lane.as_ref()?.reader.as_ref()?;
@@ -190,15 +190,15 @@ fn in_order(rows: &[i64], near: usize, delay_ms: i64) -> bool {
     })
 }
 
-/// The state of looking through a whole file.
+/// The state of a complete pre-scan of one file.
 struct Scan {
     /// Chunks that were not started.
     chunks: VecDeque<Chunk>,
     parts: Vec<Chunk>,
     part_bytes: u64,
-    /// The last part is not complete.
+    /// Whether the last part is still being scanned.
     inside: bool,
-    /// All parts begin after a line end.
+    /// Whether all parts begin after a newline.
     cuttable: bool,
 }
 
@@ -207,7 +207,7 @@ impl Scan {
         Scan { chunks: chunks.into(), parts: Vec::new(), part_bytes: PART_BYTES, inside: false, cuttable: true }
     }
 
-    /// Looks through the next batch.
+    /// Scans the next batch.
     fn step(&mut self, source: &mut FilesystemSource, file: usize, times: &mut dyn Times) -> Result<Option<Found>> {
         if !self.inside {
             let Some(chunk) = self.chunks.pop_front() else {
@@ -287,7 +287,7 @@ impl Scan {
     }
 }
 
-/// The least time of a batch. None: its times cannot be computed.
+/// The minimum event time of a batch; None if its event times cannot be computed.
 fn least(batch: &RecordBatch, times: &mut dyn Times) -> Option<i64> {
     Some(times.of(batch).ok()?.into_iter().flatten().min().unwrap_or(i64::MAX))
 }

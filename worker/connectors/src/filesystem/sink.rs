@@ -1,13 +1,13 @@
-//! The exactly-once file sink: rows are in visible files once the checkpoint of their epoch is recorded, each once.
+//! The exactly-once file sink: each row becomes visible exactly once, when the checkpoint of its epoch is recorded.
 //!
-//! Rows go to hidden files `.part-<job>-<incarnation>-<subtask>-<counter>.inprogress` in the target directory, which
+//! Rows are written to hidden files `.part-<job>-<incarnation>-<subtask>-<counter>.inprogress` in the target directory, which
 //! roll by size, by age and at every barrier, as Flink's bulk formats do. `pending` holds the rule by which they
 //! become `part-…` files. `<job>` is a digest of the job and the operator, so that two statements that insert into
 //! one table never share a name; the incarnation keeps a restarted job from reusing the names of the one before.
 //!
 //! Restoring the latest checkpoint neither loses nor repeats a row. Restoring an older one by hand rewinds the job:
-//! files that were published since then stay, and their rows are written once more under new names. A sink that comes back
-//! with another path publishes in the old directory what waits there.
+//! files that were published since then stay, and their rows are written once more under new names. A sink that is
+//! restored with another path publishes its pending files in the old directory.
 
 use super::file::{Writing, cannot};
 use super::marker::Markers;
@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 const WRITE_BYTES: usize = 64 << 10;
 
 pub struct FileSink {
-    /// The path in the SQL text.
+    /// The path as written in the SQL.
     path: String,
     directory: PathBuf,
     names: Names,
@@ -44,7 +44,7 @@ pub struct FileSink {
     closed: Vec<Pending>,
     /// Files of prepared epochs that are not committed, by epoch.
     pending: Vec<Pending>,
-    /// The path in the restored checkpoint, if it was another one.
+    /// The path in the restored checkpoint, if it differs from the current one.
     moved_from: Option<String>,
     now_ms: i64,
     bytes_written: u64,
@@ -57,7 +57,7 @@ struct Current {
     opened_ms: i64,
 }
 
-/// The names of a subtask's files.
+/// Generates the names of a subtask's files.
 struct Names {
     job: String,
     incarnation: u64,
@@ -82,8 +82,8 @@ impl Names {
 }
 
 impl FileSink {
-    /// `blobs`: the state of all old subtasks, from the checkpoint of `permit`. Its files are published here. Both are
-    /// empty at a fresh start.
+    /// Opens a sink subtask. `blobs`: the state of all old subtasks in the checkpoint of `permit`, whose pending files
+    /// are published here. Both are empty at a fresh start.
     pub fn open(
         options: &FilesystemSink,
         format: &Format,

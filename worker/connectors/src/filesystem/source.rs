@@ -1,8 +1,9 @@
-//! Reads files into batches: one lane a file, its chunks one after another, the lane furthest behind first.
+//! Reads files into batches. Each file is one partition, whose chunks are read in order; the partition with the lowest
+//! watermark is read first.
 //!
-//! Bounded, the files are listed once. Monitoring, new files and new rows are looked for at every interval (see
-//! `follow`); a file that has been quiet for an interval closes its lane, so that it holds back no watermark, and gets
-//! one again when it grows.
+//! A bounded source lists the files once. A monitoring source looks for new files and rows at every interval (see
+//! `follow`). A file that has been idle for an interval closes its partition, so that it does not hold back the
+//! watermark, and gets a new one when it grows.
 
 use super::super::{PartitionTimes, Place, Polled, Source, SourceBatch, Times};
 use super::content::Top;
@@ -34,10 +35,10 @@ mod tables;
 /// Longest wait that `poll` returns.
 const WAIT_MS: i64 = 10;
 
-/// Number of polls after which skipped lanes are tried again, while other lanes have rows.
+/// Number of polls after which skipped partitions are tried again, while other partitions have rows.
 const REST_POLLS: u64 = 16;
 
-/// Elapsed milliseconds, from any start.
+/// Returns the elapsed milliseconds since an arbitrary origin.
 pub type Clock = Box<dyn FnMut() -> i64 + Send>;
 
 pub struct FilesystemSource {
@@ -51,7 +52,7 @@ pub struct FilesystemSource {
     metadata: Vec<(usize, Field, String)>,
     pub(super) decoder: Box<dyn Decoder>,
     pub(super) inputs: Vec<Input>,
-    /// Number of lanes opened so far, and the closed ones among them.
+    /// Number of partition numbers allocated so far. `closed_lanes` has those that are free for reuse.
     lanes: usize,
     closed_lanes: BTreeSet<usize>,
     pub(super) polls: u64,
@@ -59,20 +60,20 @@ pub struct FilesystemSource {
     errors: ErrorRows,
     /// Fields of the open batch that could not be read and are NULL.
     field_errors: u64,
-    /// The first of them, and whether it was returned.
+    /// The first field error; `field_error_told` is set once one has been returned.
     field_error: Option<String>,
     field_error_told: bool,
     notes: Vec<Note>,
     /// An error that the next poll returns, after the rows before it.
     failed: Option<Error>,
-    /// METADATA columns of one file, as long as a full batch.
+    /// Cached METADATA columns of one file, with the length of a full batch.
     pub(super) constants: Option<(usize, Vec<ArrayRef>)>,
     pub(super) monitor: Option<Monitor>,
     pub(super) gone: Gone,
     pub(super) clock: Clock,
-    /// Looks through the files before the first row is read.
+    /// Pre-scans the files before the first row is read.
     scout: Option<Box<Scout>>,
-    /// Set in the scout's source: size of its reads. Undecodable rows are ignored.
+    /// The read size, set only in the pre-scan's own source. That source ignores undecodable rows.
     pub(super) scouting: Option<usize>,
 }
 
@@ -127,7 +128,7 @@ impl FilesystemSource {
         Ok(this)
     }
 
-    /// A source without files.
+    /// Creates a source without any files.
     fn of(
         (table, schema, metadata): (String, SchemaRef, Vec<(usize, Field, String)>),
         format: (Format, Schema),
@@ -163,7 +164,7 @@ impl FilesystemSource {
         })
     }
 
-    /// A second source for the same rows.
+    /// Creates a second source over the same chunks, for the pre-scan.
     pub(super) fn again(&self) -> Result<FilesystemSource> {
         let table = (self.table.clone(), self.schema.clone(), self.metadata.clone());
         let mut again = Self::of(table, self.format.clone(), &self.options, &self.place, Box::new(|| 0))?;
@@ -219,7 +220,7 @@ impl FilesystemSource {
                 self.inputs.push(Input { reached: old.reached, ..Input::new(file, old.head, chunks) });
             }
         }
-        // The checkpoint has the least times of the parts, but not their order.
+        // The checkpoint has the minimum event time of each part, but not their order.
         let known = self.inputs.iter_mut().filter(|input| input.least_ahead().is_some());
         known.for_each(|input| input.chunks.make_contiguous().sort_by_key(|chunk| chunk.least));
         Ok(())
@@ -254,7 +255,7 @@ impl PartitionTimes for FilesystemSource {
             return;
         }
         for input in &mut self.inputs {
-            // Until the task has opened its lane, a file keeps the watermark that it was restored with.
+            // Until the task has opened a file's partition, the file keeps its restored watermark.
             if let Some(watermark) = input.lane.as_ref().and_then(|lane| watermarks.get(lane.number)) {
                 input.reached = Some(*watermark).filter(|watermark| *watermark > i64::MIN);
             }
@@ -303,7 +304,7 @@ impl Source for FilesystemSource {
             };
             let mut bytes = 0;
             let result = self.read(index, &mut bytes);
-            let lane = self.inputs[index].lane.as_mut().expect("only open lanes are read");
+            let lane = self.inputs[index].lane.as_mut().expect("only open partitions are read");
             let number = lane.number;
             if lane.done {
                 self.close_lane(index);

@@ -1,4 +1,4 @@
-//! The source's promises over files in a temporary directory, with the clock in the test's hand.
+//! Tests the source on files in a temporary directory, with a clock that the test controls.
 
 use super::FilesystemSource;
 use crate::error::Result;
@@ -93,8 +93,8 @@ impl Setup {
     }
 }
 
-/// Up to `batches` batches: the values of the first column by lane, and how it ended (Ok(true): the source is at its
-/// end). The watermark of a lane is the largest value it has delivered.
+/// Reads up to `batches` batches. Returns the first column's values with their partition, and the outcome (`Ok(true)`
+/// if the source has ended). A partition's watermark is the largest value that it has delivered.
 pub(super) fn run(source: &mut FilesystemSource, batches: usize) -> (Vec<(usize, i64)>, Result<bool>) {
     let (mut rows, mut watermarks, mut count) = (Vec::new(), Vec::new(), 0);
     while count < batches {
@@ -136,7 +136,7 @@ fn line(n: i64, rng: &mut SmallRng) -> String {
     format!("{{\"n\":{n},\"x\":\"{}\"}}{end}", "y".repeat(padding))
 }
 
-/// Files of several kinds with the numbers from 0 on; how many there are.
+/// Writes plain and compressed files with consecutive numbers from 0, and returns the number of rows.
 fn write_files(dir: &Path, rng: &mut SmallRng, most: i64) -> i64 {
     let mut next = 0;
     for file in 0..rng.random_range(1..5) {
@@ -156,13 +156,13 @@ fn write_files(dir: &Path, rng: &mut SmallRng, most: i64) -> i64 {
             _ => std::fs::write(dir.join(format!("f{file}.ndjson")), text).unwrap(),
         }
     }
-    // Neither of these is data.
+    // The source must ignore these two files.
     std::fs::write(dir.join(".hidden"), "{").unwrap();
     std::fs::write(dir.join("_SUCCESS"), "").unwrap();
     next
 }
 
-/// Two members, cut anywhere.
+/// Compresses `text` as two gzip members, split at a random position.
 fn gzip(text: &[u8], rng: &mut SmallRng) -> Vec<u8> {
     let cut = rng.random_range(0..=text.len());
     let mut packed = Vec::new();
@@ -209,7 +209,7 @@ fn the_line_behind_a_byte_order_mark_has_an_owner_however_small_the_chunks() {
 }
 
 #[test]
-fn a_restore_goes_on_with_exactly_the_rows_that_are_left() {
+fn restore_resumes_with_exactly_the_remaining_rows() {
     for seed in 0..8 {
         let mut rng = SmallRng::seed_from_u64(seed);
         let dir = TempDir::new().unwrap();
@@ -255,7 +255,7 @@ fn files_of_one_time_range_are_read_side_by_side() {
     for (lane, n) in rows {
         reached[lane] = n;
         let behind = reached.iter().min().unwrap();
-        assert!(n - behind <= 2 * 3 * crate::frame::BATCH_ROWS as i64, "lane {lane} at {n} is ahead of {behind}");
+        assert!(n - behind <= 2 * 3 * crate::frame::BATCH_ROWS as i64, "partition {lane} at {n} is ahead of {behind}");
     }
 }
 
@@ -343,7 +343,7 @@ fn a_bad_row_fails_with_file_and_line_also_in_a_split_file() {
             let setup = Setup { split_bytes, ..setup(&file) };
             let ends = (0..parallelism).map(|i| run(&mut setup.open(i, parallelism, &[]).unwrap(), usize::MAX).1);
             let messages: Vec<_> = ends.filter_map(Result::err).map(|error| error.message).collect();
-            let expected = "column \"n\": expected a whole number of at most 64 bits, found true";
+            let expected = "column \"n\": expected an integer of at most 64 bits, found true";
             assert_eq!(messages, [format!("{} line {at}: {expected}", setup.path)]);
         }
     }
@@ -361,7 +361,7 @@ fn a_bad_row_fails_with_file_and_line_also_in_a_split_file() {
 }
 
 #[test]
-fn no_position_lies_behind_a_bad_row_that_was_not_yet_told() {
+fn position_never_passes_an_unreported_bad_row() {
     let dir = TempDir::new().unwrap();
     std::fs::write(dir.path().join("a"), "{\"n\":1}\n{\"n\":true}\n{\"n\":3}\n").unwrap();
     let mut source = setup(dir.path()).open(0, 1, &[]).unwrap();
@@ -435,7 +435,7 @@ fn a_row_over_the_limit_is_one_bad_row_and_one_at_the_limit_is_none() {
 }
 
 #[test]
-fn a_silent_pipe_lets_the_task_go_on_and_its_rows_come_when_they_are_written() {
+fn empty_pipe_does_not_block_the_task() {
     use std::os::unix::ffi::OsStrExt;
     let dir = TempDir::new().unwrap();
     let pipe = dir.path().join("pipe");
@@ -443,7 +443,7 @@ fn a_silent_pipe_lets_the_task_go_on_and_its_rows_come_when_they_are_written() {
     // SAFETY: a string that ends in zero and lives through the call.
     assert_eq!(unsafe { libc::mkfifo(name.as_ptr(), 0o600) }, 0);
     let mut source = setup(&pipe).open(0, 1, &[]).unwrap();
-    assert_eq!(run(&mut source, 9), (vec![], Ok(false)), "nobody writes yet");
+    assert_eq!(run(&mut source, 9), (vec![], Ok(false)), "the pipe has no writer yet");
     let mut writer = std::fs::OpenOptions::new().write(true).open(&pipe).unwrap();
     writer.write_all(b"{\"n\":1}\n{\"n\"").unwrap();
     assert_eq!(run(&mut source, 9), (vec![(0, 1)], Ok(false)));
@@ -464,7 +464,7 @@ fn zeros_behind_gzip_data_are_padding() {
 }
 
 #[test]
-fn paths_that_mean_nothing_are_told_at_the_start() {
+fn paths_without_files_are_reported_at_start() {
     let dir = TempDir::new().unwrap();
     assert!(setup(&dir.path().join("none")).error().starts_with("table \"t\": path \""));
     assert!(setup(dir.path()).error().ends_with("the directory holds no files"));
@@ -493,7 +493,7 @@ fn a_file_that_changed_since_the_checkpoint_is_refused() {
 }
 
 #[test]
-fn monitoring_takes_new_files_and_whole_new_lines_and_closes_quiet_lanes() {
+fn monitoring_reads_new_files_and_lines_and_closes_idle_partitions() {
     let dir = TempDir::new().unwrap();
     let setup = Setup { monitor: Some(1000), ..setup(dir.path()) };
     let mut source = setup.open(0, 1, &[]).unwrap();
@@ -501,7 +501,7 @@ fn monitoring_takes_new_files_and_whole_new_lines_and_closes_quiet_lanes() {
         let file = std::fs::OpenOptions::new().create(true).append(true).open(dir.path().join(name));
         file.unwrap().write_all(text.as_bytes()).unwrap();
     };
-    // Everything until the source waits: rows, and lanes opened and closed.
+    // Polls until the source waits, and returns the rows and the partitions that were opened and closed.
     let step = |source: &mut FilesystemSource, elapsed: i64| {
         setup.clock.fetch_add(elapsed, Ordering::Relaxed);
         let (mut rows, mut opened, mut closed) = (Vec::new(), Vec::new(), Vec::new());
@@ -527,7 +527,7 @@ fn monitoring_takes_new_files_and_whole_new_lines_and_closes_quiet_lanes() {
     append("a", "{\"n\":3}\n{\"n\"");
     assert_eq!(step(&mut source, 1000), (vec![3], vec![0], vec![]));
     assert_eq!(step(&mut source, 1000), (vec![], vec![], vec![0]));
-    assert_eq!(step(&mut source, 1000), (vec![], vec![], vec![]), "half a line opens no lane");
+    assert_eq!(step(&mut source, 1000), (vec![], vec![], vec![]), "half a line opens no partition");
     let position = source.position().unwrap();
     append("a", ":4}\n");
     let mut rows = Vec::new();

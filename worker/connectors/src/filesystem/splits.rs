@@ -1,13 +1,14 @@
-//! Cutting files into chunks and dealing them to subtasks. Pure: the same list gives the same deal everywhere.
+//! Splits files into chunks and assigns them to subtasks. This is deterministic: the same list gives the same
+//! assignment everywhere.
 //!
-//! A chunk owns the lines that start in it. Chunks are numbered over all files in order and dealt in turn, so that all
-//! subtasks go through the same region of a file at the same time and their watermarks stay together.
+//! A chunk owns the lines that start in it. Chunks are numbered across all files and assigned round-robin, so that all
+//! subtasks read the same region of a file at the same time and their watermarks stay close.
 
 use super::listing::{Codec, File};
 use crate::format::csv::Layout;
 use serde::{Deserialize, Serialize};
 
-/// The end of the file, wherever it is.
+/// The `end` of a chunk that extends to the end of its file.
 pub(super) const OPEN_END: u64 = u64::MAX;
 
 /// A range of one file, in bytes after decompression, and how far it has been read.
@@ -15,12 +16,12 @@ pub(super) const OPEN_END: u64 = u64::MAX;
 pub(super) struct Chunk {
     pub start: u64,
     pub end: u64,
-    /// Offset of the next row; None while the chunk's first line was not searched.
+    /// Offset of the next row; None until the chunk's first line has been found.
     pub at: Option<u64>,
     /// Number of line ends between the chunk's first line and `at`.
     pub lines: u64,
-    /// The least time of its rows, in milliseconds, if the file was looked through: the chunks of the file are then
-    /// read in this order.
+    /// The minimum event time of the chunk's rows in milliseconds, if the file was pre-scanned. The file's chunks are
+    /// then read in this order.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub least: Option<i64>,
     /// The layout of the rows at `at`, if it comes from a header inside the file.
@@ -39,7 +40,7 @@ pub(super) fn cut(file: &File, split_bytes: u64, splittable: bool) -> Vec<Chunk>
     if !file.regular || file.codec != Codec::Plain {
         return vec![Chunk::new(0, OPEN_END)];
     }
-    // No chunk is shorter than a byte order mark: the line behind the mark would belong to no chunk.
+    // No chunk may be shorter than a byte order mark, or the line after the mark would belong to no chunk.
     let step = if splittable { split_bytes.max(4) } else { file.size.max(1) };
     (0..file.size.div_ceil(step)).map(|n| Chunk::new(n * step, ((n + 1) * step).min(file.size))).collect()
 }

@@ -1,5 +1,5 @@
-//! The facts about the files of a followed path, from one scan to the next. A file is opened to see its first row when it
-//! is new or has changed, and not otherwise.
+//! Caches information about the files of a followed path between scans. A file is opened to read its first row only
+//! when it is new or has changed.
 
 use super::content::{self, Top};
 use super::identity::Found;
@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs;
 use std::path::Path;
 
-/// A file that has not changed for this time is complete.
+/// A file that has not changed for this long counts as complete.
 const SETTLED_MS: i64 = 10_000;
 
 pub(super) struct Survey {
@@ -97,13 +97,13 @@ impl Survey {
         self.looks.get(path).map_or(0, |look| now - look.since)
     }
 
-    /// True once for each state of a file: whether a message about it is still to be logged.
+    /// Whether to log a message about this file. Returns true only once until the file changes.
     pub fn tell(&mut self, path: &str) -> bool {
         self.looks.get_mut(path).is_some_and(|look| !std::mem::replace(&mut look.told, true))
     }
 }
 
-/// Stands for the first row of a file that cannot be read twice, or that only an old checkpoint knows.
+/// Substitute for the first-row checksum of a file that cannot be read twice, or that comes from an old checkpoint.
 pub(super) fn of_inode(inode: u64) -> u32 {
     crc32fast::hash(&inode.to_le_bytes())
 }

@@ -39,10 +39,10 @@ pub trait SchemaRegistry: Send {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RegistryError {
-    /// The registry has no such schema, or refuses it: the message is the cause.
+    /// The registry has no such schema, or rejects it. The record is at fault.
     #[error("{0}")]
     Refused(String),
-    /// The registry does not respond: no message is the cause.
+    /// The registry does not respond. No record is at fault.
     #[error("{0}")]
     Unavailable(String),
 }
@@ -65,9 +65,7 @@ impl Reader {
         self.record(&self.rows, &mut wire, columns)?;
         match wire.left() {
             0 => Ok(()),
-            left => {
-                Err(problem(format!("{left} bytes are left behind the record; it was written with another schema")))
-            }
+            left => Err(problem(format!("{left} bytes are left after the record; it was written with another schema"))),
         }
     }
 
@@ -111,7 +109,7 @@ impl Reader {
             (Node::Ticks(by, of), Values::Timestamp { values, .. }) => {
                 let ticks = wire.long()?;
                 let scaled = ticks.checked_mul(*by).map(|ticks| ticks.div_euclid(*of));
-                values.push(scaled.ok_or_else(|| problem(format!("{ticks} is no timestamp")))?);
+                values.push(scaled.ok_or_else(|| problem(format!("{ticks} is not a valid timestamp")))?);
             }
             (Node::Boolean, Values::Boolean(bits)) => bits.push(wire.boolean()?),
             (Node::Float, Values::Float32(values)) => values.push(f32::from_le_bytes(wire.array()?)),
@@ -134,7 +132,7 @@ impl Reader {
             (Node::Time(of), Values::Time(values)) => {
                 let millis = wire.long()?.div_euclid(*of);
                 let day = i32::try_from(millis).ok().filter(|millis| (0..86_400_000).contains(millis));
-                values.push(day.ok_or_else(|| problem(format!("{millis} ms are no time of a day")))?);
+                values.push(day.ok_or_else(|| problem(format!("{millis} ms is not a valid time of day")))?);
             }
             (Node::Decimal(size, factor), Values::Decimal { values, precision, .. }) => {
                 let bytes = match size {
@@ -169,7 +167,8 @@ impl Reader {
         Ok(())
     }
 
-    /// The last of several equal keys wins: if there are any, the entries are decoded again without the earlier ones.
+    /// Decodes a map. The last of several equal keys wins: if there are duplicates, the entries are decoded again
+    /// without the earlier ones.
     fn map(&self, node: &Node, wire: &mut Wire, keys: &mut Column, values: &mut Column) -> Parse<()> {
         let before = keys.len;
         let items_left = wire.items_left;
@@ -199,7 +198,7 @@ impl Reader {
     }
 
     fn entry(&self, key: &[u8], node: &Node, wire: &mut Wire, keys: &mut Column, values: &mut Column) -> Parse<()> {
-        let Values::String(text) = &mut keys.values else { return Err(problem("a key that is no STRING")) };
+        let Values::String(text) = &mut keys.values else { return Err(problem("a key that is not a STRING")) };
         text.push(key);
         keys.valid();
         let name = || String::from_utf8_lossy(&key[..key.len().min(40)]).into_owned();
@@ -222,7 +221,7 @@ fn write_uuid(out: &mut Vec<u8>, uuid: [u8; 16]) {
     }
 }
 
-/// Decodes two's complement with the highest byte first.
+/// Decodes a big-endian two's complement integer.
 fn unscaled(bytes: &[u8]) -> Option<i128> {
     let negative = bytes.first().is_some_and(|byte| byte & 0x80 != 0);
     let fill = if negative { 0xff } else { 0 };
@@ -259,7 +258,7 @@ pub(crate) struct Registered {
     registry: Box<dyn SchemaRegistry>,
     url: String,
     columns: Vec<Field>,
-    /// Err: why a schema does not fit the columns.
+    /// Readers by schema id. An error explains why that schema does not fit the columns.
     readers: HashMap<u32, std::result::Result<Arc<Reader>, String>>,
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 const KINDS: u32 = 19;
 
-/// The type number `kind`, in the order of `ef_proto::schema::DataType`; nested ones have random types below them.
+/// The SQL type with index `kind`, in the order of `ef_proto::schema::DataType`. Nested types get random child types.
 fn sql_type(kind: u32, depth: u32, rng: &mut SmallRng) -> schema::DataType {
     use schema::DataType as T;
     let below = |rng: &mut SmallRng| {
@@ -144,7 +144,7 @@ fn array(ty: &DataType, rows: usize, nullable: bool, rng: &mut SmallRng) -> Arra
     }
 }
 
-/// A NULL type in a NOT NULL place has no values.
+/// Whether to declare a field nullable. A NULL type must be, since it has no other values.
 fn nullable(ty: &schema::DataType, wanted: bool) -> bool {
     use schema::DataType as T;
     match ty {
@@ -162,12 +162,12 @@ fn has_null_type(ty: &DataType) -> bool {
     }
 }
 
-/// A column of every type and some nested ones, and rows for them; sliced sometimes.
+/// A random batch with a column of every type and some nested ones. It is sometimes a slice.
 pub fn random_batch(rows: usize, rng: &mut SmallRng) -> RecordBatch {
     let mut fields = Vec::new();
     for kind in 0..KINDS {
         let ty = sql_type(kind, 2, rng);
-        // NOT NULL inside of a type is for columns that have a value at all.
+        // Skip nested types that contain the NULL type: their NOT NULL children could have no value.
         if kind >= KINDS - 3 && has_null_type(&ty.to_arrow()) {
             continue;
         }

@@ -1,5 +1,5 @@
-//! A sweep of writes, barriers, completions, crashes and restores against a model: the visible rows are those of the
-//! completed epochs, each once. The same sweep finds fault with a sink that publishes at the barrier.
+//! Checks random sequences of writes, barriers, completions, crashes and restores against a model: the visible rows are
+//! those of the completed epochs, each once. The same check must fail for a sink that publishes at the barrier.
 
 use super::*;
 use arrow_array::Int64Array;
@@ -82,7 +82,7 @@ fn rows_of(directory: &Path) -> Vec<i64> {
     ids
 }
 
-/// A consumer takes every visible file away; their rows.
+/// Removes every visible file as a consumer would, and returns their rows.
 fn take_visible(directory: &Path) -> Vec<i64> {
     let ids = rows_of(directory);
     for entry in fs::read_dir(directory).expect("lists").flatten() {
@@ -103,7 +103,7 @@ struct Run {
     recorded: Option<(u64, Vec<Vec<u8>>, i64)>,
     epoch: u64,
     next: i64,
-    /// Rows of files that a consumer has taken.
+    /// Rows of the files that a consumer has removed.
     taken: Vec<i64>,
 }
 
@@ -260,7 +260,7 @@ fn a_lost_or_damaged_pending_file_stops_the_restore() {
 }
 
 #[test]
-fn a_marker_of_an_older_run_says_nothing_about_files_lost_since() {
+fn marker_of_older_run_does_not_cover_files_lost_since() {
     let directory = tempfile::tempdir().expect("a directory");
     let at = |epoch| CommitPermit::for_recorded(Epoch(epoch));
     let mut sink = open(directory.path(), &[], 1).expect("opens");
@@ -269,7 +269,7 @@ fn a_marker_of_an_older_run_says_nothing_about_files_lost_since() {
         sink.prepare(Epoch(epoch)).expect("prepares");
         sink.commit(&at(epoch)).expect("commits");
     }
-    // Rewound to epoch 1; what it prepares for epoch 2 is lost before it is published.
+    // The job is rewound to epoch 1; the file that it prepares for epoch 2 is lost before it is published.
     let mut sink = open(directory.path(), &[], 2).expect("opens");
     sink.write(&batch(0..3)).expect("writes");
     let blob = sink.prepare(Epoch(2)).expect("prepares");
@@ -294,7 +294,7 @@ fn files_that_wait_when_the_path_changes_become_visible_in_the_old_directory() {
     sink.prepare(Epoch(2)).expect("prepares");
     sink.commit(&CommitPermit::for_recorded(Epoch(2))).expect("commits");
     assert_eq!((visible(old.path()), visible(new.path())), (vec![0, 1, 2], vec![3, 4]));
-    // Started again from the same checkpoint, after somebody has taken the files away.
+    // Start again from the same checkpoint, after a consumer has removed the files.
     let taken = fs::read_dir(old.path()).expect("lists").map(|entry| entry.expect("an entry").path());
     let taken = taken.filter(|path| path.extension().is_some_and(|ending| ending == "json"));
     taken.for_each(|path| fs::remove_file(path).expect("deletes"));

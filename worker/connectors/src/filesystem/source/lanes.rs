@@ -1,6 +1,6 @@
-//! Lanes and open files: which file is read next, and which are closed for it. At most [`PLAIN_MAX`] plain files are kept
-//! open (others are reopened where they were) and [`PACKED_MAX`] compressed ones, which cannot be reopened cheaply: more of
-//! them with one time range are an error.
+//! Manages partitions and file handles: which file is read next, and which are closed for it. At most [`PLAIN_MAX`]
+//! plain files stay open; others are reopened at their position. Compressed files cannot be reopened cheaply, so more
+//! than [`PACKED_MAX`] of them with the same time range are an error.
 
 use super::FilesystemSource;
 use crate::Polled;
@@ -14,12 +14,12 @@ use std::sync::Arc;
 const PLAIN_MAX: usize = 128;
 const PACKED_MAX: usize = 512;
 
-/// Size of a read. Larger ones are no faster.
+/// Size of one read. Larger reads are no faster.
 const BUFFER_BYTES: usize = 64 << 10;
 
 impl FilesystemSource {
-    /// Opens a lane with the lowest free number, so that arrays indexed by lane stay as short as the number of open
-    /// lanes.
+    /// Opens a partition with the lowest free number, so that arrays indexed by partition stay as short as the number
+    /// of open partitions.
     pub(in crate::filesystem) fn open_lane(&mut self, index: usize) {
         let number = self.closed_lanes.pop_first().unwrap_or_else(|| {
             self.lanes += 1;
@@ -40,7 +40,7 @@ impl FilesystemSource {
         }
     }
 
-    /// The input whose lane has the lowest watermark; among equal ones the oldest lane.
+    /// The input whose partition has the lowest watermark; ties go to the lowest partition number.
     pub(super) fn furthest_behind(&self, watermarks: &[i64]) -> Option<usize> {
         let lanes = self.inputs.iter().enumerate().filter_map(|(index, input)| Some((index, input.lane.as_ref()?)));
         lanes
@@ -49,7 +49,7 @@ impl FilesystemSource {
             .map(|(index, _)| index)
     }
 
-    /// Ends the pauses of skipped lanes. Returns whether there were any.
+    /// Makes skipped partitions readable again. Returns whether there were any.
     pub(super) fn end_rests(&mut self) -> bool {
         let mut any = false;
         for lane in self.inputs.iter_mut().filter_map(|input| input.lane.as_mut()) {
@@ -95,7 +95,7 @@ impl FilesystemSource {
             input.seeks = chunk.at.is_none() && chunk.start > 0 && !samples;
             let reader = Reader::open(&input.file, handle.clone(), chunk, buffer)?;
             if chunk.at == Some(0) {
-                // Also applies to a file that was truncated and written anew.
+                // Detect the dialect again at offset 0, since the file may have been truncated and rewritten.
                 (input.form, chunk.layout) = (None, None);
             }
             lane.reader = Some(reader);
@@ -104,8 +104,8 @@ impl FilesystemSource {
         Ok(true)
     }
 
-    /// Closes the least recently read plain file when [`PLAIN_MAX`] are open. Compressed files with a closed lane
-    /// count as well. A file that has lost its name is kept open, because it could not be opened again.
+    /// Closes the least recently read plain file when [`PLAIN_MAX`] are open. Compressed files with a closed partition
+    /// also count. A file that no longer has a name stays open, because it could not be reopened.
     fn close_oldest(&mut self) {
         let closable = |input: &&mut Input| {
             let cheap = input.file.codec == Codec::Plain || input.lane.is_none();

@@ -21,7 +21,7 @@ impl FilesystemSource {
         let mut passed_over = 0;
         loop {
             let input = &mut self.inputs[index];
-            let lane = input.lane.as_mut().expect("only open lanes are read");
+            let lane = input.lane.as_mut().expect("only open partitions are read");
             if input.chunks.is_empty() {
                 lane.done = true;
                 return Ok(());
@@ -41,7 +41,7 @@ impl FilesystemSource {
                 continue;
             }
             let grows = following && input.grows();
-            let lane = input.lane.as_mut().expect("only open lanes are read");
+            let lane = input.lane.as_mut().expect("only open partitions are read");
             let reader = lane.reader.as_mut().expect("opened above");
             let mut goes_on = std::mem::replace(&mut input.used, self.polls) == self.polls;
             if input.form.is_none() {
@@ -95,7 +95,7 @@ impl FilesystemSource {
                 if let Some(layout) = self.decoder.changed_layout() {
                     chunk.layout = Some(Box::new(layout));
                 }
-                // The scout does not report line numbers.
+                // The pre-scan does not report line numbers.
                 let in_file = chunk.start == 0 || self.scouting.is_some();
                 let first = decoded.nulled.first.filter(|_| !std::mem::replace(&mut self.field_error_told, true));
                 self.field_errors += decoded.nulled.fields;

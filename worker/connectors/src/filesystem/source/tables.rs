@@ -1,8 +1,9 @@
-//! Headers behind the first one of a file, found without reading its rows: which one holds for a part, when other subtasks
-//! read the parts before it; and whether there are any, since the rows of a second table mostly begin at the first one's time.
+//! Finds further headers in a file without decoding its rows. This determines which header applies to a chunk when
+//! other subtasks read the preceding chunks, and whether the file has a second table, whose rows usually restart at the
+//! first table's time.
 //!
-//! Most files have one header, so the bytes are only searched for a word of it. Where it is found, the line is decoded as its
-//! reader would do it.
+//! Most files have one header, so the bytes are only searched for one of its words. Each line that contains the word is
+//! then decoded as the reader would decode it.
 
 use super::FilesystemSource;
 use crate::error::{Context, Result};
@@ -15,10 +16,10 @@ use std::sync::Arc;
 
 const BLOCK_BYTES: usize = 256 << 10;
 
-/// Larger files are judged by samples alone: searching them takes too long.
+/// Larger files are only sampled, because searching them takes too long.
 const SEARCHED_BYTES: u64 = 16 << 20;
 
-/// After this many other lines with the word, the word counts as one that rows contain.
+/// The search stops after this many non-header lines with the word, assuming that rows contain it.
 const OTHERS_MAX: usize = 64;
 
 impl FilesystemSource {
