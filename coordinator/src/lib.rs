@@ -1,5 +1,5 @@
-//! EdgeFlow's JobManager: plans SQL into an operator graph, keeps the manifests of its checkpoints, and leads the jobs.
-//! Knows no rows: what a worker runs is an `ef_proto::plan::Plan`.
+//! EdgeFlow's JobManager: plans SQL into an operator graph, stores checkpoint manifests, and coordinates the jobs. It
+//! processes no rows: workers run an `ef_proto::plan::Plan`.
 
 pub mod access;
 pub mod api;

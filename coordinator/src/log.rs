@@ -1,34 +1,34 @@
-//! The log of decisions as the leader sees it: what is proposed comes back in one order, once it is recorded. Blind to
-//! what it carries.
+//! The leader's decision log: proposed entries are returned in a single order once they are committed. The entries are
+//! opaque bytes.
 //!
-//! A cluster has the replicated one (`raft`). A device has `file_log`.
+//! A cluster uses the replicated log (`raft`). A device uses `file_log`.
 
 use bytes::Bytes;
 use ef_proto::error::Error;
 
-/// What a log puts out, in order. One consumer.
+/// An output of the decision log. Outputs are delivered in order to a single consumer.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output<Entry = Bytes, State = Bytes> {
-    /// This process leads, in this term, and everything recorded before it has been put out.
+    /// This process is the leader in this term, and all earlier entries have been delivered.
     Leader { term: u64 },
-    /// This process leads no longer. Only after a `Leader`.
+    /// This process is no longer the leader. Only follows a `Leader` output.
     Follower { term: u64 },
-    /// A recorded entry, as it was proposed. In the order of the log, each once per start; after a restart those after
-    /// the last snapshot once more. Indexes may have gaps.
+    /// A committed entry, exactly as proposed. Entries are delivered in log order, once per run; after a restart, those
+    /// after the last snapshot are delivered again. Indexes may have gaps.
     Applied { index: u64, term: u64, data: Entry },
-    /// At the start, or when a leader has sent a snapshot: forget everything and take this state, which is as of
-    /// `index`.
+    /// At startup, or when a leader has sent a snapshot: the consumer must replace its state with this one, which is as
+    /// of `index`.
     Restored { index: u64, data: State },
-    /// The disk has no room for what is to be recorded, which waits for some; or false: it has room again.
+    /// True if the disk is full and entries wait for free space; false when there is space again.
     Full(bool),
 }
 
-/// Dropping it stops it; its files are free afterwards.
+/// A log that commits the leader's decisions in order. Dropping it stops it and releases its files.
 pub trait Log: Send + Sync {
-    /// Hands `data` over to be recorded, and never waits: Ok means that the entry shows up as `Applied`, or never, when
-    /// leadership or the process is lost first. Unavailable: too much waits already.
+    /// Proposes `data` without blocking. After Ok, the entry appears as `Applied` unless leadership is lost or the
+    /// process exits first. Fails with Unavailable if too many entries are queued.
     fn propose(&self, data: Bytes) -> Result<(), Error>;
 
-    /// `state` is the consumer's state as of `index`: entries up to it may go.
+    /// Compacts the log. `state` is the consumer's state as of `index`, so entries up to that index may be deleted.
     fn compact(&self, index: u64, state: Bytes);
 }

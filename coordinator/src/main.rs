@@ -1,4 +1,4 @@
-//! `ef-coordinator` as a file of its own. In the packages it is a name of `efctl`.
+//! `ef-coordinator` as a separate binary. In the packages it is an alias of `efctl`.
 
 fn main() -> std::process::ExitCode {
     ef_coordinator::program::main()

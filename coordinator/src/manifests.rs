@@ -1,8 +1,8 @@
-//! A job's checkpoints in the object store: manifests, incarnations, and what may be deleted.
+//! A job's checkpoints in the object store: manifests, incarnations, and garbage collection.
 //!
-//! All objects are numbered and put create-only; nothing is overwritten, so two writers can disturb each other in no
-//! other way than by an error. A manifest that cannot be read is never skipped: it may be the newest checkpoint, and
-//! its files may be the ones a collection would delete.
+//! All objects are numbered and written create-only. Nothing is overwritten, so a conflict between two writers can only
+//! cause an error. An unreadable manifest is never skipped: it may be the latest checkpoint, and garbage collection
+//! might delete its files.
 
 use bytes::Bytes;
 use ef_proto::checkpoint::{Manifest, path};
@@ -27,30 +27,30 @@ pub use describe::{contents, describe};
 
 type Result<T> = std::result::Result<T, Error>;
 
-/// Empty directories that one sweep deletes: earlier versions have left one for each checkpoint.
+/// Maximum number of empty directories that one sweep deletes. Earlier versions left one behind for each checkpoint.
 const DIRECTORIES_MAX: usize = 1000;
 
-/// The root of one job in a store.
+/// Reads and writes one job's checkpoint manifests, in the job's root directory of a store.
 #[derive(Debug)]
 pub struct Manifests {
     job: JobId,
     root: Root,
-    /// None: the replicated log of a cluster says who may write here.
+    /// None in a cluster, where the replicated log decides who may write here.
     claim: Option<Claim>,
 }
 
-/// What keeps a second process out of a job's root.
+/// This process's exclusive claim on a job's root, which fences off other processes.
 #[derive(Debug)]
 struct Claim {
-    /// Held for as long as this process uses the directory.
+    /// The file lock, held for as long as this process uses the directory.
     lock: Option<Lock>,
     /// The last incarnation that this process has claimed.
     incarnation: Mutex<Incarnation>,
 }
 
 impl Manifests {
-    /// Takes `jobs/<job>` of a state directory for this process. What keeps a second one out is the lock in a file
-    /// system, and elsewhere the incarnation: see [`Manifests::put`].
+    /// Opens `jobs/<job>` of a state directory exclusively. On a file system a lock keeps other processes out; in an
+    /// object store the incarnation fences them off, see [`Manifests::put`].
     pub fn open(state: &Root, job: JobId) -> Result<Manifests> {
         let shared = Manifests::open_shared(state, job)?;
         let lock = shared.root.local.as_ref().map(|local| lock(&local.join("lock"))).transpose()?;
@@ -61,26 +61,26 @@ impl Manifests {
         &self.job
     }
 
-    /// The job's root in the store; paths of state files are below it.
+    /// The job's root in the store. Paths of state files are relative to it.
     pub fn root(&self) -> &Root {
         &self.root
     }
 
-    /// Writes a checkpoint's manifest. Once this has returned Ok it is durable; the same again is fine. [`Code::Conflict`]:
-    /// the epoch has another one, or another process has claimed the job, and nothing that this one does counts any more.
+    /// Writes a checkpoint's manifest durably. Idempotent. Fails with [`Code::Conflict`] if the epoch already has a
+    /// different manifest, or if another process has claimed the job and fenced this one off.
     pub async fn put(&self, manifest: &Manifest) -> Result<()> {
         self.check_claim().await?;
         self.create(&path::manifest(manifest.epoch), manifest.encode()).await?;
-        // Once more: a process that claims the next incarnation looks for manifests only then. So what this process goes
-        // on to publish it has found; and what it may have missed, because it came between its look and now, nobody
-        // publishes.
+        // Check again after the write. A new owner lists manifests only after claiming its incarnation, so it finds
+        // every manifest whose rows this process commits. If it missed this one, this check fails and the rows are
+        // never committed.
         self.check_claim().await
     }
 
-    /// Refuses if another process has claimed the job since this one did.
+    /// Fails if another process has claimed the job since this one did.
     async fn check_claim(&self) -> Result<()> {
         let Some(claim) = &self.claim else { return Ok(()) };
-        // Held while this process claims another incarnation itself. They are numbered without gaps.
+        // The mutex is held while this process claims a new incarnation itself. Incarnations are numbered without gaps.
         let next = Incarnation(claim.incarnation.lock().await.0 + 1);
         if !self.root.exists(&incarnation(next)).await? {
             return Ok(());
@@ -89,7 +89,7 @@ impl Manifests {
         Err(Error::new(Code::Conflict, message))
     }
 
-    /// Epochs of all manifests, ascending. They need not be readable.
+    /// The epochs of all manifests in ascending order, including unreadable ones.
     pub async fn list(&self) -> Result<Vec<Epoch>> {
         let mut epochs: Vec<Epoch> =
             self.root.names("chk").await?.iter().filter_map(|name| path::manifest_epoch(name)).collect();
@@ -97,18 +97,19 @@ impl Manifests {
         Ok(epochs)
     }
 
-    /// The manifest of the newest checkpoint, to be called under a claimed incarnation (see [`Manifests::put`]). One
-    /// that does not read back is an error that names it.
+    /// The manifest of the latest checkpoint. Call it only after claiming an incarnation (see [`Manifests::put`]). An
+    /// unreadable manifest is an error that names it.
     pub async fn latest(&self) -> Result<Option<Manifest>> {
         let epochs = self.list().await?;
         if self.root.local.is_some() {
-            // Under the lock epochs only go up.
+            // With the file lock, epochs only increase, so the highest is the latest.
             return match epochs.last() {
                 Some(newest) => Ok(Some(self.get(*newest).await?)),
                 None => Ok(None),
             };
         }
-        // A deposed process may have put one with a high epoch that was never published: the incarnation comes first.
+        // Compare incarnations first: a fenced process may have written a manifest with a higher epoch whose rows were
+        // never committed.
         let mut newest: Option<Manifest> = None;
         for epoch in epochs {
             let manifest = self.get(epoch).await?;
@@ -124,7 +125,7 @@ impl Manifests {
         decode(&self.root.read(&name).await?, epoch, &self.root.show(&name))
     }
 
-    /// The highest epoch that has ever left a trace, failed ones included: new ones start above it.
+    /// The highest epoch of any object in the store, including failed checkpoints. New epochs must be higher.
     pub async fn highest_epoch(&self) -> Result<Option<Epoch>> {
         let completed = self.list().await?.last().copied();
         let tried =
@@ -132,19 +133,19 @@ impl Manifests {
         Ok(completed.max(tried))
     }
 
-    /// Notes that the job has ended with this checkpoint and all that its sinks wrote is published.
+    /// Records that the job has ended with this checkpoint and that its sinks have committed everything.
     pub async fn finish(&self, epoch: Epoch) -> Result<()> {
         self.create(&finished(epoch), Bytes::new()).await
     }
 
-    /// Whether [`Manifests::finish`] was noted for this checkpoint. A terminal checkpoint without it may not be
-    /// published yet.
+    /// Whether [`Manifests::finish`] was recorded for this checkpoint. Without that, a terminal checkpoint may not be
+    /// committed yet.
     pub async fn is_finished(&self, epoch: Epoch) -> Result<bool> {
         self.root.exists(&finished(epoch)).await
     }
 
-    /// Claims the next number for a deployment; nobody else gets the same. `nonce` is this process's own: by it a
-    /// claim whose answer was lost is known again.
+    /// Claims the next incarnation number exclusively. `nonce` identifies this process, so that it recognizes its own
+    /// claim if the store's response was lost.
     pub async fn next_incarnation(&self, nonce: u64) -> Result<Incarnation> {
         let mut claimed = match &self.claim {
             Some(claim) => Some(claim.incarnation.lock().await),
@@ -158,31 +159,32 @@ impl Manifests {
             match self.root.create(&name, format!("{nonce:016x}").into()).await? {
                 Created::Ours => {
                     claimed.iter_mut().for_each(|claimed| **claimed = next);
-                    // Without a lock another process may look for the one behind its own.
+                    // Delete old claims only with the file lock. Without it, a fenced process may still check for the
+                    // claim after its own.
                     if self.claim.as_ref().is_some_and(|claim| claim.lock.is_some()) {
                         for old in taken {
-                            // The next claim tries it again.
+                            // If this fails, the next claim retries it.
                             let _ = self.root.delete(&old).await;
                         }
                     }
                     return Ok(next);
                 }
-                Created::Theirs => next.0 += 1, // somebody was quicker
+                Created::Theirs => next.0 += 1, // another process claimed it first
             }
         }
     }
 
-    /// With its directory, in which only manifests are; it may be gone already.
+    /// Deletes a manifest and its directory, which holds only manifests. It may already be gone.
     async fn delete_manifest(&self, name: &str) -> Result<()> {
         self.root.delete(name).await?;
         if let Some(local) = &self.root.local {
-            // If something else is in it, it stays.
+            // The directory stays if it contains anything else.
             local.join(name).parent().map(std::fs::remove_dir);
         }
         Ok(())
     }
 
-    /// Of epochs that no put can be under way of.
+    /// Deletes partially written manifests of past epochs, for which no put can be in flight.
     async fn delete_half_written_manifests(&self, past: impl Fn(Epoch) -> bool) -> Result<()> {
         for name in self.root.half_written("chk").await? {
             let epoch = name.rsplit_once('#').and_then(|(manifest, _)| path::manifest_epoch(manifest));
@@ -193,7 +195,8 @@ impl Manifests {
         Ok(())
     }
 
-    /// Deletes the directories of deleted manifests where a store keeps them: every sweep and every start would list them.
+    /// Deletes the leftover directories of deleted manifests, in stores that keep them. Otherwise every sweep and every
+    /// start would list them.
     async fn delete_empty_directories(&self, past: impl Fn(Epoch) -> bool) -> Result<()> {
         for name in self.root.empty_directories("chk").await?.into_iter().take(DIRECTORIES_MAX) {
             let directory = format!("chk/{name}");
@@ -204,14 +207,14 @@ impl Manifests {
         Ok(())
     }
 
-    /// All that could be garbage: also what an upload has left that was killed, which carries the epoch of its file.
+    /// Lists all state files that could be garbage, including partial files of killed uploads, whose names also carry the epoch.
     async fn state_files(&self) -> Result<Vec<String>> {
         let mut files = self.root.names("shared").await?;
         files.extend(self.root.half_written("shared").await?);
         Ok(files)
     }
 
-    /// Create-only put; the same content twice is fine.
+    /// A create-only put. Writing the same content twice succeeds.
     async fn create(&self, name: &str, bytes: impl Into<Bytes>) -> Result<()> {
         match self.root.create(name, bytes.into()).await? {
             Created::Ours => Ok(()),
@@ -233,10 +236,10 @@ fn job_root(state: &Root, job: &JobId) -> Result<Root> {
     Ok(state.below("jobs").below(&job.0))
 }
 
-/// The jobs that have state here, sorted.
+/// The jobs that have state in this store, sorted.
 pub async fn jobs(state: &Root) -> Result<Vec<JobId>> {
     let names = state.directories("jobs").await?.into_iter();
-    // Job ids do not start with a dot; what does is some other program's.
+    // Job ids do not start with a dot, so such directories belong to another application.
     Ok(names.filter(|name| !name.starts_with('.')).map(JobId).collect())
 }
 
@@ -257,7 +260,7 @@ fn lock(path: &Path) -> Result<Lock> {
 }
 
 fn decode(bytes: &[u8], epoch: Epoch, shown: &str) -> Result<Manifest> {
-    let hint = "remove it to go on from an older checkpoint, or restore one by its path";
+    let hint = "remove it to resume from an older checkpoint, or restore one by its path";
     let manifest = Manifest::decode(bytes)
         .map_err(|e| Error::corrupt(format!("manifest `{shown}` is damaged: {}; {hint}", e.message)))?;
     if manifest.epoch != epoch {

@@ -1,5 +1,5 @@
-//! A coordinator in this process: opens the log, leads the jobs, serves workers and people. Everything that it must not
-//! forget is in its data directory and in the state store; killed at any moment, it goes on where it was.
+//! Runs a coordinator in this process: opens the log, leads the jobs, and serves workers and users. All durable state
+//! is in the data directory and the state store, so it can be killed at any moment and resumes where it was.
 
 use crate::audit::Audit;
 use crate::device::DECISIONS;
@@ -26,46 +26,47 @@ use tokio::task::{JoinHandle, JoinSet};
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-/// Open streams end within a moment; what does not is left.
+/// Grace period for open streams at shutdown. Anything still running is abandoned.
 const FAREWELL: Duration = Duration::from_secs(2);
 
 pub struct Options {
     pub listen: SocketAddr,
-    /// None: the usual address, or a free port where that is taken.
+    /// The HTTP address. None means the default address, or a free port if that is taken.
     pub http: Option<SocketAddr>,
-    /// No TLS and no login, whatever the addresses.
+    /// Disable TLS and login on all addresses.
     pub insecure: bool,
-    /// TLS and a login also on this machine's own addresses.
+    /// Require TLS and a login on loopback addresses too.
     pub tls: bool,
-    /// Certificates from outside; None: addresses that other machines reach get those of an own authority.
+    /// Externally issued certificates. If None, non-loopback addresses use certificates from the built-in authority.
     pub certificates: Option<Files>,
-    /// Host names of this machine, besides its own idea of it.
+    /// Host names of this machine, in addition to those that it detects itself.
     pub names: Vec<String>,
     pub lives: Lives,
-    /// The replicated log, the authority, the record of changes, and the socket of the directory's owner.
+    /// The directory for the replicated log, the certificate authority, the audit log, and the admin socket.
     pub data_dir: PathBuf,
     pub config: Config,
-    /// Steady, for time-outs.
+    /// A monotonic clock, for timeouts.
     pub clock: Clock,
-    /// The time of day, which may be set while the process runs: for certificates and tokens.
+    /// The wall clock, for certificates and tokens. It may jump while the process runs.
     pub wall: Clock,
-    /// Names this process where objects are created.
+    /// Identifies this process as the creator of objects in the store.
     pub nonce: u64,
-    /// The coordinator above this one.
+    /// The parent coordinator, if this is a site.
     pub parent: Option<Parent>,
-    /// With a worker in this process: the way to its bridge sources, and where its bridge sinks call.
+    /// With a worker in this process: the in-process connection to its bridge sources. `inside` receives the
+    /// connections from its bridge sinks.
     pub local: Option<Way>,
     pub inside: Option<Within>,
 }
 
 pub struct Coordinator {
     pub handle: Handle,
-    /// Where it listens, for the line that says so.
+    /// The "ready" line to print, with the bound addresses.
     pub ready: String,
     stop: watch::Sender<bool>,
     leading: JoinHandle<Result<(), Error>>,
     serving: JoinHandle<Result<(), Error>>,
-    /// Ends when it is dropped.
+    /// The uplink tasks, which are aborted on drop.
     _uplink: Option<JoinSet<()>>,
     _models: JoinSet<()>,
 }
@@ -79,20 +80,20 @@ impl Coordinator {
         if data_dir.join(DECISIONS).exists() {
             let shown = data_dir.display();
             return Err(Error::invalid(format!(
-                "`{shown}` is the directory of a device's program; give another --data-dir"
+                "`{shown}` is the directory of a device's standalone binary; give another --data-dir"
             )));
         }
-        // Before the ports are open: a second coordinator in this directory is refused here.
+        // Open the log before the ports, so that a second coordinator in this directory fails here.
         let (node, log) = raft::Node::start(&data_dir.join("log"), raft::Config::default())?;
         let always = guards_loopback(&data_dir, tls, insecure)? || certificates.is_some();
         let open =
             insecure || (!always && listen.ip().is_loopback() && http.is_none_or(|http| http.ip().is_loopback()));
         if open && !insecure && had_login(&data_dir) {
-            tracing::warn!("nobody needs a login on {listen}, though this coordinator has had one; --tls turns it on");
+            tracing::warn!("no login is needed on {listen}, though this coordinator has had one; --tls turns it on");
         }
         let security = match certificates {
             Some(_) if insecure => {
-                return Err(Error::invalid("--insecure and --tls-cert contradict each other: one of them has to go"));
+                return Err(Error::invalid("--insecure and --tls-cert contradict each other: use only one of them"));
             }
             Some(files) => Some(Security::from_files(files, wall)?),
             None if open => None,
@@ -146,7 +147,7 @@ impl Coordinator {
         Ok(Coordinator { handle, ready, stop, leading, serving, _uplink: uplink, _models })
     }
 
-    /// Waits until a part of it ends by itself, which is a failure.
+    /// Waits until the leader or the services end unexpectedly, and returns the error.
     pub async fn ended(&mut self) -> Error {
         let (what, ended) = tokio::select! {
             ended = &mut self.leading => ("leader", ended),
@@ -154,7 +155,7 @@ impl Coordinator {
         };
         match ended {
             Ok(Err(error)) => error,
-            Ok(Ok(())) => Error::new(Code::Internal, format!("the {what} ended before they were told to")),
+            Ok(Ok(())) => Error::new(Code::Internal, format!("the {what} ended unexpectedly")),
             Err(error) => Error::new(Code::Internal, format!("the {what} failed: {error}")),
         }
     }
@@ -175,16 +176,17 @@ async fn finished(part: JoinHandle<Result<(), Error>>) {
     }
 }
 
-/// The socket in the data directory. Only the owner may open it, and is admin by it. Without it the coordinator works as well.
+/// Binds the admin socket in the data directory. Only the owner can open it, which grants admin rights. The coordinator
+/// also works without it.
 fn own_socket(data_dir: &Path) -> Option<UnixListener> {
     let bind = || {
         let directory = std::fs::File::open(data_dir)?;
-        // The address of a socket has room for 107 bytes, and the directory's own path may be longer.
+        // Bind through `/proc/self/fd`: a socket address is limited to 107 bytes, and the directory's path may be longer.
         let path = PathBuf::from(format!("/proc/self/fd/{}/admin.sock", directory.as_raw_fd()));
         let _ = std::fs::remove_file(&path);
         let socket = UnixListener::bind(&path)?;
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
         Ok::<_, std::io::Error>(socket)
     };
-    bind().inspect_err(|error| tracing::warn!(%error, "the data directory takes no socket")).ok()
+    bind().inspect_err(|error| tracing::warn!(%error, "cannot create the admin socket in the data directory")).ok()
 }

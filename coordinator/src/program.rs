@@ -1,4 +1,4 @@
-//! `ef-coordinator`: the flags are checked here; `process` does the rest, until a signal ends it.
+//! The `ef-coordinator` command: validates the flags, then runs `process` until a signal ends it.
 
 use crate::flags::{Place, Tls};
 use crate::leader::Config;
@@ -23,25 +23,25 @@ use tracing_subscriber::prelude::*;
     about = "EdgeFlow's coordinator: plans jobs, places them on workers, drives checkpoints"
 )]
 struct Args {
-    /// Where workers and efctl dial in; port 0 takes a free one
+    /// The address that workers and efctl connect to; port 0 picks a free port
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7070")]
     listen: SocketAddr,
-    /// The web page, the HTTP API and metrics (default: 127.0.0.1:7071, or a free port if that is taken)
+    /// The address of the web UI, the HTTP API and metrics (default: 127.0.0.1:7071, or a free port if that is taken)
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<SocketAddr>,
-    /// What the coordinator must not forget
+    /// The directory for the coordinator's durable state
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Where checkpoints go: a directory that all workers see, or s3://, gs://, az://, abfs://
+    /// Where checkpoints are stored: a directory that all workers can access, or s3://, gs://, az://, abfs://
     #[arg(long, value_name = "DIR|URL")]
     state: PathBuf,
-    /// How often workers say that they are there
+    /// How often workers send a heartbeat
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration)]
     heartbeat_interval: u64,
-    /// After this long without a sign of life a worker is lost, and its tasks start elsewhere
+    /// After this long without a heartbeat a worker is lost, and its tasks restart elsewhere
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     heartbeat_timeout: u64,
-    /// Listen on other addresses than this machine's own without TLS and login: in a network that you trust
+    /// Listen on non-loopback addresses without TLS and login; only for a network that you trust
     #[arg(long)]
     insecure: bool,
     #[command(flatten)]
@@ -50,10 +50,10 @@ struct Args {
     tls: Tls,
     #[command(flatten)]
     log: LogFlags,
-    /// For the project's own tests: do not end what a new deployment replaces
+    /// For the project's own tests: do not cancel the deployment that a new one replaces
     #[arg(long, hide = true)]
     test_skip_fence: bool,
-    /// For the project's own tests: give epochs out a second time
+    /// For the project's own tests: reuse epochs
     #[arg(long, hide = true)]
     test_reuse_epoch: bool,
 }
@@ -94,15 +94,13 @@ async fn run(args: Args) -> anyhow::Result<()> {
         bail!("--heartbeat-timeout must be longer than --heartbeat-interval");
     }
     std::fs::create_dir_all(&args.data_dir)
-        .with_context(|| format!("cannot make the data directory {}", args.data_dir.display()))?;
+        .with_context(|| format!("cannot create the data directory {}", args.data_dir.display()))?;
     let nonce = RandomState::new().hash_one(std::process::id());
     let labels = args.place.labels.read()?;
     let (tier, has_place) = (args.place.tier, args.place.site.is_some() || !labels.is_empty());
     let parent = args.place.given(labels, args.tls.files(), args.insecure).settle(&args.data_dir, nonce).await?;
     if parent.is_none() && has_place {
-        bail!(
-            "--site and --label say where a coordinator below another one is; say with --parent URL which one that is"
-        );
+        bail!("--site and --label are for a coordinator that has a parent; name the parent with --parent URL");
     }
     let (site, labels) = parent.as_ref().map(|parent| (parent.site.clone(), parent.labels.clone())).unwrap_or_default();
     let config = Config {
@@ -152,7 +150,7 @@ fn wall_ms() -> u64 {
     now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
-/// Milliseconds since the epoch as of the start, plus what has passed since: a step of the wall clock ends no time-out.
+/// A monotonic clock: the wall time at startup plus the elapsed time, so that a wall clock jump triggers no timeout.
 fn clock() -> impl Fn() -> u64 + Send + Sync {
     #[expect(clippy::disallowed_methods, reason = "the driver's clock, handed to everything below as an argument")]
     let (wall, started) = (SystemTime::now(), Instant::now());

@@ -214,7 +214,7 @@ pub async fn serve(
         servers.spawn(async move { server.await.map_err(|e| gone("local", &e)) });
     }
     let (address, gate, tls) = guarded(&http, Protocol::Http)?;
-    tracing::info!("the web page is at http{}://{address}/", if tls.is_some() { "s" } else { "" });
+    tracing::info!("the web UI is at http{}://{address}/", if tls.is_some() { "s" } else { "" });
     // These background tasks are aborted when the set is dropped.
     let mut beside = JoinSet::new();
     beside.spawn(recorder::record(handle.clone(), rim.history.clone(), rim.data_dir.clone()));

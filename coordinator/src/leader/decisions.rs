@@ -1,4 +1,4 @@
-//! The leader's side of its log: decisions and snapshots as values. A log that stores them gets JSON.
+//! The leader's typed interface to its log: decisions and snapshots as values. For a persistent log they are encoded as JSON.
 
 use crate::audit::Author;
 use crate::log::{Log, Output};
@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use std::task::{Context, Poll};
 use tokio::sync::mpsc;
 
-/// What is recorded: a command, and who waits for it.
+/// A log entry: a command, and the ids that match it to its waiting proposer.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Entry {
     pub id: u64,
-    /// The nonce of the process that proposed it. `id` is valid only in that process.
+    /// The nonce of the process that proposed the entry. `id` is only meaningful in that process.
     pub by: u64,
-    /// The caller whose request caused it. None: a rule of the leader caused it.
+    /// The caller whose request caused the command. None if the leader decided on its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub author: Option<Author>,
     pub command: Command,
@@ -22,14 +22,14 @@ pub(super) struct Entry {
 
 pub(super) type Recorded = Output<Box<Entry>, Box<Meta>>;
 
-/// As [`Log`].
+/// Like [`Log`], but with typed entries instead of bytes.
 pub(super) trait Decisions: Send + Sync {
-    /// Err: too much waits already.
+    /// Proposes an entry. Returns it as the error if the queue is full.
     fn propose(&self, entry: Box<Entry>) -> Result<(), Box<Entry>>;
 
     fn compact(&self, index: u64, state: &Meta);
 
-    /// None: the log has ended.
+    /// Polls the log's next output. None if the log has shut down.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Recorded, Error>>>;
 }
 
@@ -40,7 +40,7 @@ pub(super) struct Stored<L> {
 
 impl<L: Log> Decisions for Stored<L> {
     fn propose(&self, entry: Box<Entry>) -> Result<(), Box<Entry>> {
-        match self.log.propose(serde_json::to_vec(&entry).expect("plain data").into()) {
+        match self.log.propose(serde_json::to_vec(&entry).expect("plain data always serializes").into()) {
             Err(error) if error.code == Code::Unavailable => return Err(entry),
             Err(error) => tracing::error!(%error, "the log refuses a decision"),
             Ok(()) => {}
@@ -65,7 +65,7 @@ fn decode(output: Output) -> Result<Recorded, Error> {
         Output::Restored { index, data } => Output::Restored { index, data: Box::new(Meta::decode(&data)?) },
         Output::Applied { index, term, data } => {
             let data = serde_json::from_slice(&data)
-                .map_err(|e| Error::corrupt(format!("log entry {index} does not read back: {e}")))?;
+                .map_err(|e| Error::corrupt(format!("log entry {index} cannot be decoded: {e}")))?;
             Output::Applied { index, term, data }
         }
     })

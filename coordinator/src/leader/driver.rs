@@ -1,5 +1,5 @@
-//! The loop around the rules: one event at a time into [`Core`], its effects out to the log, the workers, the store and
-//! the callers. Whatever may take a while runs beside it and comes back as an event.
+//! The leader's event loop: feeds events one at a time into [`Core`], and executes its effects on the log, the workers,
+//! the store and the callers. Slow work runs in background tasks and returns its result as an event.
 
 use super::core::{Config, Core, Effect, Event, Progress, ProposalId, RequestId};
 use super::decisions::{Decisions, Entry, Recorded, Stored};
@@ -25,34 +25,33 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// How late a trigger, a time-out or a restart may be.
+/// The tick interval, which bounds how late a trigger, a timeout or a restart can be.
 const TICK: Duration = Duration::from_millis(20);
 
-/// Messages that may wait. A worker sends a handful a second; a full mailbox makes streams and callers wait.
+/// Capacity of the mailbox. A worker sends a few messages per second; a full mailbox backpressures streams and callers.
 const MAILBOX: usize = 8192;
 
-/// Results of what runs beside the loop. Each belongs to an effect, of which there are few at a time.
+/// Capacity of the queue of background task results. Each result belongs to an effect, and few effects are pending at a time.
 const RESULTS: usize = 1024;
 
-/// Entries after which the log is cut behind a snapshot.
+/// Number of entries after which the log is compacted into a snapshot.
 const COMPACT_ENTRIES: u64 = 4096;
 
-/// Milliseconds since the epoch, never going back.
+/// A monotonic clock, in milliseconds since the Unix epoch.
 pub type Clock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 pub struct Options {
     pub config: Config,
-    /// Makes ids and jitter.
+    /// Seed for random ids and jitter.
     pub seed: u64,
     pub clock: Clock,
-    /// Names this process where objects are created.
+    /// Identifies this process as the creator of objects in the store.
     pub nonce: u64,
 }
 
-/// How long the process of a single job waits for the last sweep of its checkpoints. What is left then, its next start
-/// sweeps.
+/// How long a single-job process waits at exit for the last sweep of its checkpoints. Anything left is swept at its next start.
 const LAST_SWEEP: Duration = Duration::from_secs(5);
-/// Between two looks whether an earlier sweep has ended.
+/// Polling interval while waiting for an earlier sweep to finish.
 const SWEEP_PAUSE: Duration = Duration::from_millis(20);
 
 /// A call that has not been answered.
@@ -71,14 +70,14 @@ pub struct Leader {
     requests: u64,
     unproposed: VecDeque<Box<Entry>>,
     stores: Arc<Stores>,
-    /// Jobs whose checkpoints have been moved, and where they are, until the log has it.
+    /// The new location of jobs whose checkpoints have moved, until the log has recorded it.
     moved: HashMap<JobId, String>,
     options: Options,
     applied: u64,
     compacted: u64,
-    /// The job that this process runs by itself, and how it stands.
+    /// In a single-job process: the job, and the channel that publishes its progress.
     watched: Option<(JobId, watch::Sender<Progress>)>,
-    /// Where changes are recorded with their authors.
+    /// The audit log, which records changes with their authors.
     audit: Option<Audit>,
     planner: Planner,
 }
@@ -120,7 +119,8 @@ impl Leader {
         self.planner = planner;
     }
 
-    /// Shows how the one job of this process stands, and leaves only the checkpoints that it retains behind.
+    /// Sets up a single-job process: returns a receiver of the job's progress, and makes the leader delete unretained
+    /// checkpoints at exit.
     pub(super) fn watch(&mut self, job: JobId, stores: Stores) -> watch::Receiver<Progress> {
         let (sender, progress) = watch::channel(Progress::default());
         self.watched = Some((job, sender));
@@ -128,7 +128,7 @@ impl Leader {
         progress
     }
 
-    /// Until `stop` resolves, or the log has failed.
+    /// Runs the event loop until `stop` resolves or the log fails.
     pub async fn run(mut self, stop: impl Future<Output = ()>) -> Result<(), Error> {
         let mut stop = std::pin::pin!(stop);
         let mut tick = tokio::time::interval(TICK);
@@ -160,7 +160,7 @@ impl Leader {
         let retained = self.core.retained(job);
         while let (Ok(place), last @ Some(_)) = (self.place(job), retained.last().copied()) {
             match self.stores.sweep(job, place, &retained, last).await {
-                // A sweep that began before the job's end leaves its last checkpoints to this one.
+                // An earlier sweep is still running. Wait and retry, because it does not cover the job's last checkpoints.
                 Err(error) if error.code == Code::Conflict => tokio::time::sleep(SWEEP_PAUSE).await,
                 Err(error) => return tracing::warn!(%error, "old checkpoints are not cleaned up yet"),
                 Ok(_) => return,
@@ -197,7 +197,7 @@ impl Leader {
                 }
                 None
             }
-            // With one voter nobody else leads; with three this process starts anew as a follower.
+            // With one voter there is no other leader; with three, this process restarts as a follower.
             Output::Follower { term } => {
                 tracing::info!(term, "this coordinator follows");
                 None
@@ -217,7 +217,7 @@ impl Leader {
                         tracing::info!(request, who = author.name, what, on, "a change is recorded");
                     }
                     if let Some(Err(error)) = self.audit.as_mut().map(|audit| audit.write(index, &line)) {
-                        tracing::warn!(%error, "the record of changes waits");
+                        tracing::warn!(%error, "cannot write the audit log yet");
                     }
                 }
                 let id = if entry.by == self.options.nonce { entry.id } else { 0 };
@@ -255,7 +255,7 @@ impl Leader {
     fn execute(&mut self, effect: Effect, author: Option<&Author>) {
         match effect {
             Effect::Propose { id, command } => {
-                // That a site or a worker is there is no change that somebody made.
+                // The presence of a site or a worker is not a change by a user, so it is not audited.
                 let is_seen =
                     matches!(command, Command::Site { .. } | Command::TermsAbove(_) | Command::WorkerTiers(_));
                 let author = author.filter(|_| !is_seen).map(|author| author_of(author, &command));
@@ -264,7 +264,7 @@ impl Leader {
             Effect::Send { worker, session, order } => {
                 let taken = self.sessions.get(&session).map(|orders| orders.try_send(order));
                 if let Some(Err(error)) = taken {
-                    tracing::warn!(%worker, %error, "an order was not taken; the stream is closed");
+                    tracing::warn!(%worker, %error, "a command could not be sent; the stream is closed");
                     self.sessions.remove(&session);
                 }
             }
@@ -272,7 +272,7 @@ impl Leader {
             Effect::Tell { link, told } => link.tell(told),
             Effect::Reply { id, result } => {
                 if let Some(waiting) = self.replies.remove(&id) {
-                    // The caller may have gone.
+                    // The caller may have disconnected.
                     let _ = waiting.reply.send(result);
                 }
             }
@@ -283,7 +283,8 @@ impl Leader {
                     let epoch = manifest.epoch;
                     let result = async { stores.job(&job, place?).await?.put(&manifest).await }.await;
                     if linger {
-                        // The negative control needs a crash between this and the log often enough.
+                        // Widen the window between the manifest and its log entry, so that the test with the injected
+                        // bug crashes there often enough.
                         tokio::time::sleep(std::time::Duration::from_millis(30)).await;
                     }
                     Event::Stored { job, epoch, result }
@@ -350,7 +351,7 @@ impl Leader {
             Effect::Replan { id, job, request, cut } => match self.core.meta().jobs.get(&job).cloned() {
                 Some(meta) => self.answer_or(id, async move { slow::replan(id, meta, request, cut).await }),
                 None => {
-                    let result = Err(Error::new(Code::NotFound, "the job has gone"));
+                    let result = Err(Error::new(Code::NotFound, "the job no longer exists"));
                     self.execute(Effect::Reply { id, result }, author);
                 }
             },
@@ -358,7 +359,7 @@ impl Leader {
                 let (stores, place, division) = (self.stores.clone(), self.place(&job), self.division(cut));
                 let meta = self.core.meta().jobs.get(&job).cloned();
                 self.answer_or(id, async move {
-                    let meta = meta.ok_or_else(|| Error::new(Code::NotFound, "the job has gone"))?;
+                    let meta = meta.ok_or_else(|| Error::new(Code::NotFound, "the job no longer exists"))?;
                     slow::replace(id, stores, place?, meta, request, manifest, division).await
                 });
             }
@@ -388,15 +389,16 @@ impl Leader {
         cut.map(|cut| Division { before: before(&cut), sites: self.core.known_sites(), cut, planner })
     }
 
-    /// Where a job keeps its checkpoints, and by which options.
+    /// The location of a job's checkpoints, with the options to open it.
     fn place(&self, job: &JobId) -> Result<Place, Error> {
         let meta = self.core.meta().jobs.get(job);
         let meta = meta.ok_or_else(|| Error::new(Code::NotFound, format!("there is no job `{job}`")))?;
         Place::of(self.moved.get(job).unwrap_or(&meta.state_root), &meta.plan)
     }
 
-    /// Compares `--state` with where the jobs of earlier starts keep their checkpoints. They stay there, unless these are in
-    /// the new place: because they were moved, or because this is a copy of the whole data directory.
+    /// Compares `--state` with the checkpoint location of existing jobs. A job keeps its old location unless its
+    /// checkpoints are found in the new one, because they were moved or because this is a copy of the whole data
+    /// directory.
     fn find_moved(&mut self) {
         self.moved.clear();
         let state = &self.options.config.state;
@@ -420,8 +422,9 @@ impl Leader {
         self.hand_over();
     }
 
-    /// Decisions go to the log in their order; what it does not take now waits. Bounded by what is decided while the
-    /// disk stands still: no reply, no checkpoint and no deployment goes on before its decision is back.
+    /// Passes queued decisions to the log in order; those that it cannot accept yet stay queued. The queue stays
+    /// bounded while the disk stalls, because no reply, checkpoint or deployment proceeds before its decision is
+    /// committed.
     fn hand_over(&mut self) {
         while let Some(entry) = self.unproposed.pop_front() {
             if let Err(entry) = self.log.propose(entry) {
@@ -430,23 +433,23 @@ impl Leader {
         }
     }
 
-    /// Runs beside the loop, and comes back.
+    /// Runs `work` in a background task and feeds its result back to the loop as an event.
     fn beside(&self, work: impl Future<Output = Event> + Send + 'static) {
         let results = self.results.0.clone();
         tokio::spawn(async move {
-            // The loop has ended: so has the process.
+            // A send error means that the loop has ended and the process is exiting.
             let _ = results.send(work.await).await;
         });
     }
 
-    /// Runs beside the loop; an error answers the caller.
+    /// Runs `work` in a background task. Its event is fed back to the loop; an error is sent to the caller.
     fn answer_or(&mut self, id: RequestId, work: impl Future<Output = Result<Event, Error>> + Send + 'static) {
         let results = self.results.0.clone();
         let (reply, answer) = oneshot::channel();
         if id == RequestId::INTERNAL {
             tokio::spawn(async move {
                 match work.await {
-                    // The loop has ended: so has the process.
+                    // A send error means that the loop has ended and the process is exiting.
                     Ok(event) => drop(results.send(event).await),
                     Err(error) => tracing::warn!(%error, "a job that waits for workers cannot be divided among sites"),
                 }
@@ -469,7 +472,7 @@ impl Leader {
         });
     }
 
-    /// Runs beside the loop and answers the caller.
+    /// Runs `work` in a background task and sends its result to the caller.
     fn answer(&mut self, id: RequestId, work: impl Future<Output = Result<Response, Error>> + Send + 'static) {
         let Some(waiting) = self.replies.remove(&id) else { return };
         tokio::spawn(async move {
@@ -478,8 +481,8 @@ impl Leader {
     }
 }
 
-/// A new text and another parallelism are one kind of decision. What the caller wanted stands behind the call's number, because
-/// lines of the record are made again from the log, also by older versions, which copy it as it is.
+/// A new revision and a rescale are the same kind of command, so a replacement is marked by a suffix on the request id.
+/// Audit lines are regenerated from the log, even by older versions, which copy the id unchanged.
 fn author_of(author: &Author, command: &Command) -> Author {
     let mut author = author.clone();
     if let Command::Rescale { text: Some(_), .. } = command {
@@ -496,7 +499,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn record_tells_a_new_text_from_another_parallelism() {
+    fn audit_log_distinguishes_replace_from_rescale() {
         let author = Author { name: "anna".into(), call: "3f".into(), at_ms: 1 };
         for (text, call) in [(None, "3f"), (Some(Box::<Text>::default()), "3f/replace")] {
             let (job, regions, overrides) = (JobId("hot".into()), vec![], BTreeMap::new());

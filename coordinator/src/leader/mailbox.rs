@@ -1,5 +1,5 @@
-//! What the leader is told, and how to tell it. The gRPC and HTTP services decode a request, make one call here, and
-//! encode the answer.
+//! The messages that the leader accepts, and the handle for sending them. The gRPC and HTTP services decode a request,
+//! make one call here, and encode the response.
 
 use crate::access::Caller;
 use crate::audit::Head;
@@ -16,11 +16,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Counts the control streams that this process has accepted.
+/// Identifies a worker's control stream, numbered in the order in which this process accepted them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SessionId(pub u64);
 
-/// The way to a site's stream. It holds the newest list of the site's jobs, or why the stream is to end.
+/// The leader's channel to a site's stream. It holds the site's latest job list, or the error that ends the stream.
 #[derive(Clone, Debug)]
 pub struct Link(Arc<watch::Sender<Told>>);
 
@@ -32,9 +32,9 @@ impl Link {
         (Link(Arc::new(sender)), told)
     }
 
-    /// Does not wait. A slow site reads the newest list and misses those before.
+    /// Publishes an update without blocking. A slow site reads only the latest list and skips earlier ones.
     pub fn tell(&self, told: Told) {
-        drop(self.0.send_replace(told)); // what was there before
+        drop(self.0.send_replace(told)); // discard the previous value
     }
 }
 
@@ -44,7 +44,7 @@ impl PartialEq for Link {
     }
 }
 
-/// What a person or a tool asks for.
+/// A request to the leader from a user or a tool.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Request {
     Submit(SubmitRequest),
@@ -55,7 +55,7 @@ pub enum Request {
     CancelJob(CancelJobRequest),
     RescaleJob(RescaleJobRequest),
     TriggerCheckpoint(TriggerCheckpointRequest),
-    /// `efctl run` is about to end: the job takes a last checkpoint, and its progress shows when that is published.
+    /// `efctl run` is about to exit: the job takes a final checkpoint, and its progress shows when that is committed.
     Suspend(JobRequest),
     ListCheckpoints(JobRequest),
     DescribeCheckpoint(CheckpointRequest),
@@ -71,18 +71,18 @@ pub enum Request {
     Cluster,
     ListSites,
     DeleteSite(DeleteSiteRequest),
-    /// Where the source of a stream of rows from sites runs: `JOB/OPERATOR`.
+    /// Asks where the source of a row stream from sites runs. `stream` is `JOB/OPERATOR`.
     SourceOf {
         stream: String,
     },
-    /// Rows that wait here for the place above, by job.
+    /// Asks for each job's backlog of rows for the parent.
     Backlogs,
-    /// Stop a part of a job from above, which keeps its state; or let it go on.
+    /// Pauses this site's part of a parent's job, keeping its state, or resumes it.
     Hold {
         job: JobId,
         hold: bool,
     },
-    /// A site's coordinator has dialled in. What it is to run comes by the link.
+    /// A site's coordinator has connected. Its job list is sent through the link.
     SiteHello {
         hello: SiteHello,
         link: Link,
@@ -92,34 +92,35 @@ pub enum Request {
         link: Link,
         state: SiteState,
     },
-    /// The text of a job that a site is to run.
+    /// Asks for the SQL of a job revision that a site should run.
     SiteText(SiteRevision),
     /// The site's stream has ended.
     SiteLost {
         site: String,
         link: Link,
     },
-    /// The jobs that refer to models of the registry: when they have changed since the last answer, or `at_once`.
+    /// Long-polls for the jobs that use registry models: replies once they have changed since the last reply, or
+    /// immediately with `at_once`.
     WatchModels {
         at_once: bool,
     },
-    /// The versions that a job is to score with.
+    /// Sets the model versions that a job should use.
     DesireModels {
         job: JobId,
         desired: Desired,
     },
-    /// The caller that a token stands for.
+    /// Asks which caller a token belongs to.
     Authenticate {
         token: String,
-        /// The hash of its secret.
+        /// The hash of the token's secret.
         hash: String,
         at_ms: u64,
     },
-    /// Whether a certificate still stands for this member.
+    /// Asks whether a certificate is still valid for this member.
     Recognise {
-        /// By role and name: `worker/w1`.
+        /// The member's role and name, such as `worker/w1`.
         id: String,
-        /// Hash of the certificate's key. None: the certificate comes from outside, and only revocations are known.
+        /// Hash of the certificate's key. None for an externally issued certificate, for which only revocation is checked.
         key: Option<String>,
     },
     CreateToken {
@@ -136,11 +137,12 @@ pub enum Request {
         id: String,
         at_ms: u64,
     },
-    /// A certificate like this is to be issued. With a token, whose secret has this hash; or to a member.
+    /// Asks to issue a certificate for `member`, either with a token whose secret has this hash, or as a renewal for an
+    /// existing member.
     Enrol {
         member: Box<Member>,
         hash: String,
-        /// The caller has shown the member's present certificate, and may have another key.
+        /// The caller has presented the member's current certificate, so it may switch to another key.
         proven: bool,
     },
     ListMembers {
@@ -149,25 +151,25 @@ pub enum Request {
     RevokeMember {
         role: Role,
         name: String,
-        /// Also one that never joined: its certificate comes from outside.
+        /// Also revoke a member that never enrolled, because its certificate was issued externally.
         unknown: bool,
         at_ms: u64,
     },
-    /// This root signs from now on.
+    /// Records that this root signs certificates from now on.
     NoteRoot {
         id: String,
     },
-    /// The end of the record of who changed what.
+    /// Asks for the head of the audit log's hash chain.
     AuditHead,
-    /// Runs a text as a job that writes nothing and ends by itself, for its first rows.
+    /// Runs SQL as a temporary job without side effects, to show its first rows.
     Preview(SubmitRequest),
     Look(Look),
-    /// Events of a job with a sequence number above this; answered at once, also when there are none.
+    /// Asks for a job's events after this sequence number. Answered immediately, even if there are none.
     Events {
         job: String,
         after: u64,
     },
-    /// Log lines of a job (all workers, if `worker` is empty) above this number; answered at once.
+    /// Asks for a job's log lines after this sequence number, from all workers if `worker` is empty. Answered immediately.
     Logs {
         job: String,
         worker: String,
@@ -175,7 +177,7 @@ pub enum Request {
     },
 }
 
-/// A question of the web page or of `efctl why`. Jobs are named by id or name, operators by id.
+/// A read-only query from the web UI or `efctl why`. Jobs are identified by id or name, operators by id.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Look {
     Overview,
@@ -186,7 +188,7 @@ pub enum Look {
         job: String,
         operator: String,
     },
-    /// The workers sample the table for a while from now on.
+    /// The sampled rows of a source or sink. Also makes the workers sample it for a while.
     Rows {
         job: String,
         operator: String,
@@ -200,17 +202,17 @@ pub enum Look {
     Traces {
         job: String,
     },
-    /// The traces of all jobs that have ended within this time.
+    /// The traces, of all jobs, that ended within this time range.
     EndedTraces(std::ops::Range<u64>),
     Fleet,
-    /// The present point of each series of the history.
+    /// The current point of each chart series.
     Pulse,
 }
 
-/// The answer to the [`Look`] of the same name.
+/// The response to the [`Look`] variant of the same name.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Seen {
-    /// Its findings are complete, and in no order.
+    /// The cluster overview, with all findings, unsorted.
     Overview(Overview),
     Graph(JobGraph),
     Subtasks(Subtasks),
@@ -222,41 +224,41 @@ pub enum Seen {
     Pulse(Vec<(String, crate::insight::history::Values)>),
 }
 
-/// By reference: its versions, or why it has none. A reference that is missing has not been looked up yet.
+/// The desired versions of each model reference, or the reason why there are none. A missing reference has not been resolved yet.
 pub type Desired = BTreeMap<String, Result<Served, String>>;
 
-/// A job that refers to models of the registry.
+/// A job that uses models from the registry.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ModelJob {
     pub id: JobId,
     pub name: String,
     pub is_from_above: bool,
-    /// Each with whether the job scores rows with it.
+    /// The models that the job references, each with true if the job runs inference with it.
     pub references: Vec<(Reference, bool)>,
     pub desired: Desired,
     pub scoring: Scoring,
     pub refusals: Vec<Refusal>,
-    /// The counts of guards in the job's newest checkpoint.
+    /// The rollout guards' counts in the job's latest checkpoint.
     pub tallies: Vec<Tally>,
 }
 
-/// Desired versions that a worker could not load.
+/// Desired model versions that a worker could not load.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Refusal {
     pub served: Served,
     pub reason: String,
-    /// The file is to blame, and is not tried again.
+    /// The model file itself is invalid, so it is not retried.
     pub is_final: bool,
 }
 
-/// Where the source of a stream runs.
+/// Where the source that reads a row stream from sites runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SourceAt {
     /// On a worker of this process, which has no address.
     Here,
     /// On the worker with this data address.
     Worker(String),
-    /// Not in this cluster: above it.
+    /// Not in this cluster, but in an ancestor.
     Above,
 }
 
@@ -288,7 +290,7 @@ pub enum Response {
     Caller(Caller),
     Token(Token),
     Tokens(Vec<Token>),
-    /// As the log has it.
+    /// The enrolled member, as recorded in the log.
     Enrolled(Box<Member>),
     Member(access::Member),
     Members(Vec<access::Member>),
@@ -297,12 +299,12 @@ pub enum Response {
     Done,
     Events {
         events: Vec<JobEvent>,
-        /// The job has ended: no more will come.
+        /// The job has ended, so no more events will follow.
         ended: bool,
     },
     Logs {
         lines: Vec<LogLine>,
-        /// Number of the last of them.
+        /// The sequence number of the last line.
         upto: u64,
         ended: bool,
     },
@@ -315,13 +317,13 @@ pub enum Message {
         caller: Arc<Caller>,
         reply: oneshot::Sender<Result<Response, Error>>,
     },
-    /// A worker has dialled in and said who it is. Orders for it go to `orders`; when that is dropped, its stream ends.
+    /// A worker has connected and sent its Hello. Commands for it are sent to `orders`; dropping that ends its stream.
     Connected {
         session: SessionId,
         hello: Hello,
         orders: mpsc::Sender<Order>,
     },
-    /// Anything but a Hello.
+    /// Any report from a worker other than its Hello.
     Report {
         worker: WorkerId,
         session: SessionId,
@@ -333,7 +335,7 @@ pub enum Message {
     },
 }
 
-/// The way into the leader's mailbox.
+/// A handle for sending requests to the leader on behalf of a caller.
 #[derive(Clone, Debug)]
 pub struct Handle {
     mailbox: mpsc::Sender<Message>,
@@ -345,7 +347,7 @@ impl Handle {
         Handle { mailbox, caller: Arc::new(Caller::local("the coordinator")) }
     }
 
-    /// The same way, for calls of somebody else.
+    /// Returns a handle to the same leader that acts on behalf of another caller.
     pub fn by(&self, caller: Arc<Caller>) -> Handle {
         Handle { mailbox: self.mailbox.clone(), caller }
     }
@@ -361,7 +363,7 @@ impl Handle {
         answer.await.map_err(|_| gone())?
     }
 
-    /// Waits while the mailbox is full.
+    /// Sends a message, waiting while the mailbox is full.
     pub async fn send(&self, message: Message) -> Result<(), Error> {
         let gone = |_| Error::new(Code::Unavailable, "the coordinator is going down");
         self.mailbox.send(message).await.map_err(gone)

@@ -1,5 +1,5 @@
-//! The coordinator's one mailbox: what workers, people and the log say goes in, effects come out. `core` holds the rules,
-//! [`Leader`] carries messages and executes effects.
+//! The leader, an actor with a single mailbox: messages from workers, users and the log go in, and effects come out.
+//! `core` is the state machine; [`Leader`] delivers messages to it and executes its effects.
 
 pub mod alone;
 mod core;
@@ -17,12 +17,12 @@ pub use mailbox::{
 };
 pub use planning::{Planner, plan_here};
 
-/// The rules, for the simulator.
+/// The leader's state machine, exported for the simulator.
 pub mod rules {
     pub use super::core::*;
 }
 
-/// What becomes of a text, for the simulator.
+/// The planning of submissions and replacements, exported for the simulator.
 pub mod texts {
     pub use super::slow::{Division, replace, submit};
     pub use super::stores::{Place, Stores};

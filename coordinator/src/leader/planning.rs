@@ -1,4 +1,4 @@
-//! Where the leader's texts are planned: in this process, or for a device by its parent.
+//! Where the leader's SQL is planned: in this process or, for a device, by its parent.
 
 use crate::planner::Planned;
 use ef_proto::error::Error;
@@ -13,8 +13,8 @@ mod here;
 #[cfg(feature = "sql")]
 pub use here::plan_here;
 
-/// Asks the parent, and waits as long as it is away. An error is the planner's refusal: the leader takes it for a property of
-/// the text.
+/// Asks the parent to plan SQL, waiting while the parent is unreachable. An error must come from the planner, because
+/// the leader treats it as a fault of the SQL.
 pub type Ask = Arc<dyn Fn(PlanRequest) -> Pin<Box<dyn Future<Output = Result<Planned, Error>> + Send>> + Send + Sync>;
 
 #[derive(Clone, Default)]

@@ -1,4 +1,5 @@
-//! What takes a planner or the store to answer. Runs beside the leader's loop, on copies of what it needs.
+//! Requests that need the planner or the store. They run in background tasks, outside the leader's loop, on copies of
+//! the data they need.
 
 use super::core::{Described, Event, RequestId};
 use super::mailbox::Response;
@@ -30,16 +31,16 @@ pub use places::Division;
 
 type Result<T> = std::result::Result<T, Error>;
 
-/// Of a submission. Far more than people write, and small enough for an entry of the log.
+/// Maximum size of submitted SQL. Far more than users write, and small enough for a log entry.
 const SQL_BYTES_MAX: usize = 256 << 10;
 
-/// Of the plan that a submission becomes.
+/// Maximum size of a submission's encoded plan.
 const PLAN_BYTES_MAX: usize = 384 << 10;
 
-/// What a refusal to lose state ends with.
+/// The flag named at the end of an error about dropping state.
 const LETS_STATE_GO: &str = "--allow-non-restored-state";
 
-/// What a plan is made from.
+/// The inputs of planning: SQL, variables, model files and planner edition.
 #[derive(Default)]
 struct Source {
     sql: String,
@@ -51,13 +52,13 @@ struct Source {
 
 impl Source {
     fn of(job: &Job, planner: Planner) -> Result<Source> {
-        let damaged = || Error::corrupt("a model in the coordinator's state does not read back");
+        let damaged = || Error::corrupt("a model in the coordinator's state cannot be decoded");
         let read = |(path, model): (&String, &String)| Ok((path.clone(), hex::decode(model).ok_or_else(damaged)?));
         let models = job.models.iter().map(read).collect::<Result<_>>()?;
         Ok(Source { sql: job.sql.clone(), vars: job.vars.clone(), models, edition: Edition::default(), planner })
     }
 
-    /// The text of a job, in the edition of the planner that gives the operators and streams that the job has.
+    /// A job's planning input, with the planner edition that reproduces the job's current operators and streams.
     async fn dated(job: &Job, cut: Option<Cut>, planner: Planner) -> Result<Source> {
         let mut text = Source::of(job, planner)?;
         let Ok(plan) = Plan::decode(&job.plan) else { return Ok(text) };
@@ -66,12 +67,12 @@ impl Source {
             let has = |op: &Operator| !op.kind.has_state() || planned.plan.operator(op.id).is_some();
             [0, bridges::fingerprint(&planned.bridges)].contains(&streams) && plan.operators.iter().all(has)
         };
-        // A text that this version refuses is planned by nobody.
+        // Ignore errors: if this version rejects the SQL, no edition can plan it.
         let _ = text.date(&PlanOptions { cut, ..PlanOptions::default() }, fits).await;
         Ok(text)
     }
 
-    /// Goes back to the newest edition whose plan fits, if there is one.
+    /// Selects the newest planner edition whose plan satisfies `fits`, if there is one.
     async fn date(&mut self, options: &PlanOptions, fits: impl Fn(&Planned) -> bool) -> Result<()> {
         let planned = self.plan(options.clone()).await?;
         if !planned.is_corrected || fits(&planned) {
@@ -88,19 +89,20 @@ impl Source {
     }
 
     async fn plan(&self, options: PlanOptions) -> Result<Planned> {
-        let options = serde_json::to_string(&PlanOptions { edition: self.edition, ..options }).expect("plain data");
+        let options = serde_json::to_string(&PlanOptions { edition: self.edition, ..options })
+            .expect("plain data always serializes");
         let (sql, vars, models) = (self.sql.clone(), self.vars.clone(), self.models.clone());
         self.planner.plan(PlanRequest { sql, vars, models, options }).await
     }
 }
 
-/// The planner of this place.
+/// The planner that this coordinator uses.
 fn planner_of(division: Option<&Division>) -> Planner {
     division.map(|division| division.planner.clone()).unwrap_or_default()
 }
 
-/// Plans a submission, finds what it starts from, and copies that into the job's root. `from_savepoint` is a path here, and
-/// `saved` the job whose state lies there, if it is still known.
+/// Plans a submission, finds the state that it starts from, and copies that into the job's directory. `from_savepoint`
+/// is a path here, and `saved` is the job that the state belongs to, if it is still known.
 pub async fn submit(
     id: RequestId,
     stores: Arc<Stores>,
@@ -189,8 +191,9 @@ pub async fn submit(
         places::check_columns(&waiting, &bridges)?;
     } else if restored.is_some() && part.is_some() {
         notices.push(
-            "the part at the sites begins anew, and reads its tables from their beginning: sites go on only in the first job that \
-             starts from the savepoint of `efctl stop --savepoint`. To change a job that runs, use --replace"
+            "the part at the sites starts from scratch, and reads its tables from their beginning: sites \
+             resume only in the first job that starts from the savepoint of `efctl stop --savepoint`. To \
+             change a job that runs, use --replace"
                 .into(),
         );
     }
@@ -211,7 +214,7 @@ pub async fn submit(
     if let (Some((root, manifest)), false) = (&restored, dry_run) {
         let manifests = stores.job(&job, place).await?;
         manifests.import(root, manifest).await?;
-        // State that has no place any more stays behind.
+        // Drop the state that maps to no operator of the new plan.
         let places = savepoint::places(manifest, &planned);
         let kept = manifest.operators.iter().filter(|old| places.contains_key(&old.id)).cloned().collect();
         let manifest = Manifest { operators: kept, terminal: false, ..manifest.clone() };
@@ -225,7 +228,7 @@ pub async fn submit(
     Ok(Event::Planned { id, dry_run, submitted: Box::new(submitted), response })
 }
 
-/// What a new text means for the state of the one before.
+/// The effect of a new revision on the previous revision's state.
 #[derive(Default)]
 struct Lost {
     mapping: Vec<StateMapping>,
@@ -240,13 +243,13 @@ impl Lost {
         Ok(())
     }
 
-    /// Refuses to lose what sites hold.
+    /// Rejects a revision that would drop state or rows held at sites.
     fn check(&self, old: &Bridges, new: &Bridges) -> Result<()> {
         let checked = places::check_state(&self.left).and_then(|()| places::check_tables(old, new));
         checked.map_err(|error| self.tell(error))
     }
 
-    /// Says behind a refusal what would be lost with the option that it names.
+    /// Appends to an error about dropping state what would be lost with `--allow-non-restored-state`.
     fn tell(&self, error: Error) -> Error {
         let all = [&self.mapping[..], &self.at_sites].concat();
         match summary(left(&all).lost).filter(|_| error.message.ends_with(LETS_STATE_GO)) {
@@ -263,7 +266,7 @@ fn check_length(what: &str, bytes: usize, most: usize) -> Result<()> {
     }
 }
 
-/// As they are remembered.
+/// Hex-encodes the model metadata for storage in the log.
 fn written(models: &BTreeMap<String, Vec<u8>>) -> BTreeMap<String, String> {
     models.iter().map(|(path, model)| (path.clone(), hex::encode(model))).collect()
 }
@@ -280,11 +283,11 @@ fn record(manifest: &Manifest, now: u64) -> CheckpointRecord {
     }
 }
 
-/// The same SQL at another parallelism.
+/// Plans a job's current SQL with a new parallelism.
 pub async fn replan(id: RequestId, job: Job, request: RescaleJobRequest, cut: Option<Cut>) -> Result<Event> {
     let mut overrides = job.overrides.clone();
     if request.parallelism.is_some() {
-        overrides.clear(); // for all operators but those named
+        overrides.clear(); // the new parallelism applies to all operators except those named
     }
     for (operator, parallelism) in &request.operators {
         let operator = u64::from_str_radix(operator, 16)
@@ -311,7 +314,8 @@ pub async fn replan(id: RequestId, job: Job, request: RescaleJobRequest, cut: Op
     Ok(Event::Replanned { id, job: job.id, dry_run: request.dry_run, change, response: None })
 }
 
-/// Another text for a job, compared with the job's newest checkpoint: `manifest`, unless it has to be read.
+/// Plans new SQL for a job and compares it with the job's latest checkpoint, which is read from the store unless
+/// `manifest` is given.
 pub async fn replace(
     id: RequestId,
     stores: Arc<Stores>,
@@ -342,7 +346,7 @@ pub async fn replace(
     let heirs = heirs::heirs(&before, Some(&old), &options, &made).await;
     let Planned { mut plan, mut notices, bridges, .. } = made;
     if request.parallelism.is_none() {
-        // What single operators were given stays theirs, where they are still there.
+        // Keep the per-operator parallelism of operators that still exist.
         options.overrides =
             job.overrides.iter().filter(|(id, _)| plan.operator(**id).is_some()).map(|(id, n)| (*id, *n)).collect();
         if !options.overrides.is_empty() {
@@ -412,7 +416,7 @@ pub async fn describe(
     let (manifest, path) = match what {
         Described::Savepoint(_, path) => (savepoint::load(&path, &Options::default()).await?.1, path),
         Described::Checkpoint(request, job) => {
-            let place = place.unwrap_or_else(|| Err(Error::new(Code::NotFound, "the job has gone")))?;
+            let place = place.unwrap_or_else(|| Err(Error::new(Code::NotFound, "the job no longer exists")))?;
             let manifests = stores.job(&job, place).await?;
             let epoch = Epoch(request.epoch);
             let path = manifests.root().show(&ef_proto::checkpoint::path::manifest(epoch)).to_string();

@@ -1,4 +1,4 @@
-//! The leader's hands in the object store: a job's manifests, sweeps, savepoints. One opened root for each job.
+//! The leader's access to the object store: manifests, garbage collection and savepoints. Keeps one open root per job.
 
 use crate::manifests::Manifests;
 use crate::manifests::savepoint::{self, About};
@@ -12,10 +12,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 type Result<T> = std::result::Result<T, Error>;
 
-/// Jobs whose roots are kept open.
+/// Maximum number of jobs whose store roots are kept open.
 const OPEN_MAX: usize = 4096;
 
-/// Where a job keeps its checkpoints, and by which options that place is opened.
+/// The location of a job's checkpoints, with the options to open it.
 #[derive(Clone, Debug)]
 pub struct Place {
     location: Location,
@@ -23,13 +23,14 @@ pub struct Place {
 }
 
 impl Place {
-    /// `plan` as it is encoded: its `SET` options say how the store is reached.
+    /// `plan` is the encoded plan, whose `SET` options configure access to the store.
     pub fn of(state: &str, plan: &[u8]) -> Result<Place> {
         let plan = Plan::decode(plan)?;
         Ok(Place { location: Location::parse(state)?, options: Options::parse(&plan.config)? })
     }
 
-    /// Whether the job's objects are there or may be: only a directory can have gone without an error of its own.
+    /// Whether the job's objects may be at this location. Only a local directory is checked, because only it can vanish
+    /// without causing an error.
     pub fn may_hold(&self, job: &JobId) -> bool {
         match &self.location {
             Location::Directory(state) => state.join("jobs").join(&job.0).is_dir(),
@@ -37,7 +38,7 @@ impl Place {
         }
     }
 
-    /// Whether this very checkpoint lies in a directory here.
+    /// Whether this location is a directory that contains exactly this checkpoint.
     fn has(&self, job: &JobId, epoch: Epoch) -> bool {
         match &self.location {
             Location::Directory(state) => state.join("jobs").join(&job.0).join(path::manifest(epoch)).is_file(),
@@ -45,13 +46,14 @@ impl Place {
         }
     }
 
-    /// Whether a job whose newest checkpoint was in `self` goes on in `now`, the directory that its coordinator has today.
-    /// A copy of a data directory has that checkpoint, too: it goes on with its own, and leaves those of the original alone.
+    /// Whether a job whose latest checkpoint was in `self` continues in `now`, its coordinator's current directory. A
+    /// copy of a data directory also contains that checkpoint, so it uses its own copy and leaves the original's
+    /// untouched.
     pub fn moves_to(&self, now: &Place, job: &JobId, newest: Epoch) -> bool {
         now.has(job, newest) || !self.may_hold(job) && now.may_hold(job)
     }
 
-    /// Refuses a directory in which a job should have left its checkpoints and has not. Opening would create it.
+    /// Fails if the job's checkpoint directory is missing. Opening it would create it.
     fn check_holds(&self, job: &JobId) -> Result<()> {
         if self.may_hold(job) {
             return Ok(());
@@ -76,21 +78,21 @@ impl Place {
 }
 
 pub struct Stores {
-    /// Of this process.
+    /// The nonce of this process.
     nonce: u64,
     jobs: Mutex<HashMap<JobId, Arc<Manifests>>>,
-    /// Jobs with a sweep under way.
+    /// Jobs with a sweep in progress.
     sweeping: Mutex<HashSet<JobId>>,
-    /// Places that have been seen to keep create-only puts.
+    /// Locations that have been verified to support create-only puts.
     checked: Mutex<HashSet<String>>,
-    /// The job that this process runs by itself.
+    /// Set in a single-job process: how its job started.
     own: Option<Own>,
 }
 
 pub struct Own {
-    /// The checkpoint that it starts from, which may be another job's.
+    /// The checkpoint that the job starts from, which may belong to another job.
     pub start: Option<Manifest>,
-    /// Epochs up to here are of earlier starts. Nothing is deleted before this start has completed a checkpoint.
+    /// The last epoch of earlier runs. Nothing is deleted until this run has completed a checkpoint.
     pub earlier: Epoch,
 }
 
@@ -105,7 +107,7 @@ impl Stores {
         Stores { jobs, own: Some(own), ..Stores::new(0) }
     }
 
-    /// A completed checkpoint of a job.
+    /// Reads the manifest of a job's completed checkpoint.
     pub async fn manifest(&self, job: &JobId, place: Place, epoch: Epoch) -> Result<Manifest> {
         let start = self.own.as_ref().and_then(|own| own.start.as_ref());
         if let Some(start) = start.filter(|start| start.epoch == epoch) {
@@ -122,13 +124,13 @@ impl Stores {
         let manifests = Arc::new(Manifests::open_shared(&place.state()?, job.clone())?);
         let mut jobs = lock(&self.jobs);
         if jobs.len() >= OPEN_MAX {
-            jobs.clear(); // opened again as they are needed
+            jobs.clear(); // roots are reopened on demand
         }
         jobs.insert(job.clone(), manifests.clone());
         Ok(manifests)
     }
 
-    /// Refuses a place that cannot keep checkpoints safely; each is looked at once.
+    /// Fails if a location cannot store checkpoints safely. Each location is checked once.
     pub async fn check(&self, place: &Place) -> Result<()> {
         let shown = place.location.to_string();
         if lock(&self.checked).contains(&shown) {
@@ -139,8 +141,8 @@ impl Stores {
         Ok(())
     }
 
-    /// Deletes what no kept checkpoint needs, and tells how many objects. One sweep of a job at a time; a second is left to
-    /// the next time.
+    /// Deletes the objects that no retained checkpoint needs, and returns their number. Only one sweep per job runs at
+    /// a time; a second one fails and is retried later.
     pub async fn sweep(
         &self,
         job: &JobId,
@@ -149,7 +151,7 @@ impl Stores {
         last_completed: Option<Epoch>,
     ) -> Result<usize> {
         if !lock(&self.sweeping).insert(job.clone()) {
-            return Err(Error::new(Code::Conflict, "another sweep of the job is under way"));
+            return Err(Error::new(Code::Conflict, "another sweep of the job is in progress"));
         }
         let swept = self.sweep_now(job, place, kept, last_completed).await;
         lock(&self.sweeping).remove(job);
@@ -163,7 +165,7 @@ impl Stores {
         kept: &[Epoch],
         last_completed: Option<Epoch>,
     ) -> Result<usize> {
-        // A job that has ended here goes on at its next start: all that it retains stays.
+        // In a single-job process, an ended job resumes at the next start, so keep everything that it retains.
         if self.own.as_ref().is_some_and(|own| last_completed.is_none_or(|last| last <= own.earlier)) {
             return Ok(0);
         }
@@ -173,7 +175,7 @@ impl Stores {
         let manifests = self.job(job, place.clone()).await?;
         let mut retained: Vec<Manifest> = Vec::new();
         for epoch in kept {
-            // One that does not read back stops the sweep: its files may be the ones that would go.
+            // An unreadable manifest aborts the sweep, which might otherwise delete its files.
             retained.push(self.manifest(job, place.clone(), *epoch).await?);
         }
         let gone = manifests.sweep(&retained, last_completed).await?;
@@ -219,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn copy_of_a_data_directory_goes_on_with_checkpoints_of_its_own() {
+    fn copied_data_directory_uses_its_own_checkpoints() {
         let (work, job) = (tempfile::tempdir().expect("a temporary directory"), JobId("j".into()));
         let at = |name: &str, epoch| checkpoint(&work.path().join(name), &job, Epoch(epoch));
         let (original, copy, old) = (at("original", 7), at("copy", 7), at("old", 5));

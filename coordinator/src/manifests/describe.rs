@@ -1,10 +1,10 @@
-//! What a manifest holds, for people: operators, sizes, files, key groups.
+//! Describes a manifest for users: operators, sizes, files and key groups.
 
 use ef_proto::checkpoint::{Contents, Manifest, OperatorState, SubtaskState};
 use ef_proto::wire::generated::control::{OperatorStateDescription, StateDescription};
 
-/// The manifest knows neither where it lies nor the job's name: `path` and `job_name` are left to the caller. Rows are
-/// not counted by it either.
+/// Describes a manifest. The caller must fill in `path` and `job_name`, which the manifest does not contain. It has no
+/// row counts either.
 pub fn describe(manifest: &Manifest) -> StateDescription {
     let operators: Vec<_> = manifest.operators.iter().map(operator).collect();
     StateDescription {
@@ -32,24 +32,24 @@ fn operator(state: &OperatorState) -> OperatorStateDescription {
     }
 }
 
-/// Of an operator's files and of what lies in the manifest itself.
+/// The size of an operator's state: its files plus the data inlined in the manifest.
 pub(super) fn bytes(state: &OperatorState) -> u64 {
     let of =
         |subtask: &SubtaskState| subtask.blob.len() as u64 + subtask.keyed.iter().map(|file| file.bytes).sum::<u64>();
     state.subtasks.iter().map(of).sum()
 }
 
-/// What the workers have counted in it. None: nothing that people would miss.
+/// The workers' counts of what an operator's state contains. None if there is nothing that users would miss.
 pub fn contents(state: &OperatorState) -> Option<Contents> {
     let of = |subtask: &SubtaskState| match subtask.contents {
-        // By an older worker.
+        // An older worker wrote this state without counts.
         None if !subtask.keyed.is_empty() => Some(Contents { at_least: true, ..Contents::default() }),
         counted => counted,
     };
     state.subtasks.iter().filter_map(of).reduce(Contents::with).filter(|contents| !contents.is_empty())
 }
 
-/// First and last, both included; empty where there is no keyed state.
+/// Formats a subtask's key group range, both ends inclusive. Empty if it has no keyed state.
 fn key_groups(subtask: &SubtaskState) -> String {
     match subtask.key_groups.is_empty() {
         true => String::new(),

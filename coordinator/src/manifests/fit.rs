@@ -1,4 +1,4 @@
-//! Which operator of a plan takes over which state of a savepoint, and whether all of it finds a place. Pure.
+//! Maps a savepoint's state to the operators of a plan, and checks that all of it is restored. No I/O.
 
 use super::{Result, describe};
 use ef_proto::checkpoint::{Manifest, OperatorState};
@@ -8,11 +8,11 @@ use ef_proto::plan::{Heir, Operator, OperatorKind, Plan};
 use ef_proto::wire::generated::control::StateMapping;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How operators begin without state in a job that goes on.
-pub(super) const ANEW: &str = "let it begin anew with --allow-non-restored-state";
+/// The hint on how to start operators without state in a resumed job.
+pub(super) const ANEW: &str = "let it start from scratch with --allow-non-restored-state";
 
-/// One line for every operator that has state or may have: those of the plan in its order, then those whose state has
-/// no place any more.
+/// One entry for every operator that has or may have state: first those of the plan, in order, then those whose state
+/// is not restored.
 pub fn mapping(manifest: &Manifest, plan: &Plan) -> Vec<StateMapping> {
     let (mut mapping, places) = (Vec::new(), places(manifest, plan));
     for operator in &plan.operators {
@@ -48,8 +48,8 @@ pub fn mapping(manifest: &Manifest, plan: &Plan) -> Vec<StateMapping> {
     mapping
 }
 
-/// Refuses a savepoint of another number of key groups, and one with state that the plan has no operator for unless
-/// that may be left behind.
+/// Rejects a savepoint with a different number of key groups. Unless `allow_non_restored` is set, also rejects one with
+/// state for which the plan has no operator.
 pub fn check(manifest: &Manifest, plan: &Plan, allow_non_restored: bool) -> Result<()> {
     if manifest.max_parallelism != plan.max_parallelism {
         let (was, is) = (manifest.max_parallelism, plan.max_parallelism);
@@ -70,7 +70,7 @@ pub fn check(manifest: &Manifest, plan: &Plan, allow_non_restored: bool) -> Resu
     )))
 }
 
-/// Whose state goes to which operator of the plan.
+/// Maps each operator of the manifest to the operator of the plan that restores its state.
 pub fn places(manifest: &Manifest, plan: &Plan) -> BTreeMap<OperatorId, OperatorId> {
     let mut places = found(manifest, plan);
     let severed = plan.severed(&places.values().copied().collect());
@@ -78,7 +78,7 @@ pub fn places(manifest: &Manifest, plan: &Plan) -> BTreeMap<OperatorId, Operator
     places
 }
 
-/// The same, by their ids alone.
+/// Like [`places`], but matches by operator id only.
 fn found(manifest: &Manifest, plan: &Plan) -> BTreeMap<OperatorId, OperatorId> {
     let held: BTreeSet<OperatorId> = manifest.operators.iter().map(|old| old.id).collect();
     let of = |id: OperatorId| {
@@ -88,30 +88,30 @@ fn found(manifest: &Manifest, plan: &Plan) -> BTreeMap<OperatorId, OperatorId> {
     plan.operators.iter().filter_map(|op| Some((of(op.id)?, op.id))).collect()
 }
 
-/// New operators that count what others update which go on: the first updates take back rows that they have never had. Each with
-/// the one that updates.
+/// New aggregating operators whose updating input is restored, each paired with that input. The input's first updates
+/// would retract rows that the new operator never received.
 fn unprepared<'a>(manifest: &Manifest, plan: &'a Plan) -> impl Iterator<Item = (&'a Operator, &'a Operator)> {
     let found: BTreeSet<OperatorId> = found(manifest, plan).into_values().collect();
     let pairs = plan.updates().into_iter().filter(move |(from, to)| found.contains(from) && !found.contains(to));
     pairs.filter_map(move |(from, to)| Some((plan.operator(to)?, plan.operator(from)?)))
 }
 
-/// `anew`: how operators begin without state.
+/// Rejects a new operator that would receive retractions for rows it never saw. `anew` is the hint on how to start without state.
 pub(super) fn check_updates(manifest: &Manifest, plan: &Plan, anew: &str) -> Result<()> {
     let Some((new, from)) = unprepared(manifest, plan).next() else { return Ok(()) };
     Err(Error::invalid(format!(
-        "`{}` is new, and `{}` would take back rows from it that it has never counted; put what is new into a job of its own, or \
-         {anew}",
+        "`{}` is new, and `{}` would retract rows from it that it has never counted; put what is new into a \
+         job of its own, or {anew}",
         new.name, from.name
     )))
 }
 
-/// What people should know of tables that go on where they are although what counts their rows begins anew.
+/// Warnings about sources that resume from their position while the operator that aggregates their rows starts empty.
 pub fn half_read(manifest: &Manifest, plan: &Plan) -> Vec<String> {
     let of_table = |(new, from): (&Operator, &Operator)| match &from.kind {
         OperatorKind::Source(source) => Some(format!(
-            "table `{}` goes on where it is: `{}` lacks the rows before, and updates take them back all the same; under another name \
-             the table is read from its beginning",
+            "table `{}` resumes from its position: `{}` lacks the rows before, and updates still retract \
+             them; under another name the table is read from its beginning",
             source.table, new.name
         )),
         _ => None,
@@ -119,13 +119,13 @@ pub fn half_read(manifest: &Manifest, plan: &Plan) -> Vec<String> {
     unprepared(manifest, plan).filter_map(of_table).collect()
 }
 
-/// State that the plan has no place for.
+/// The operator states for which the plan has no operator.
 pub(super) fn lost<'a>(manifest: &'a Manifest, plan: &Plan) -> impl Iterator<Item = &'a OperatorState> {
     let places = places(manifest, plan);
     manifest.operators.iter().filter(move |old| has_state(old) && !places.contains_key(&old.id))
 }
 
-/// The same for a message. None: nothing is lost.
+/// The names of the operators whose state is not restored, for a message. None if there are none.
 pub(super) fn lost_names(manifest: &Manifest, plan: &Plan) -> Option<String> {
     let names: Vec<String> = lost(manifest, plan).map(|old| format!("`{}` ({})", old.name, old.id)).collect();
     (!names.is_empty()).then(|| names.join(", "))
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn state_goes_to_the_operator_of_its_id_whatever_its_parallelism() {
+    fn state_maps_by_operator_id_at_any_parallelism() {
         let held = manifest(5, 1, [file(1, 5, "a")]);
         let plan = plan(&[(1, calc(), 1), (7, aggregate(), 4), (8, aggregate(), 2)]);
         let mapping = mapping(&held, &plan);
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_workers_have_counted_is_told_of_state_that_goes_and_of_what_an_heir_drops() {
+    fn mapping_reports_counts_of_dropped_and_partly_transferred_state() {
         let mut held = manifest(5, 1, [file(1, 5, "a")]);
         let with_heir = || {
             let heir = Heir { old: OperatorId(7), new: OperatorId(8), gone: vec!["MIN(t)".into()], ..Heir::default() };

@@ -1,21 +1,20 @@
-//! Which objects of a job are of no use any more: pure rules over what was read, derived anew every time.
+//! Garbage collection rules: which of a job's objects are no longer needed. Pure functions, evaluated from scratch every time.
 //!
-//! Never by age or by counting: only what no retained manifest names, and no checkpoint still to come can name, may go.
-//! Workers reuse files of completed checkpoints only, so what a newer epoch can name besides its own files is in the
-//! newest manifest.
+//! Nothing is deleted by age or by reference counting: an object may be deleted only if no retained manifest names it
+//! and no future checkpoint can. Workers reuse only files of completed checkpoints, so besides its own files a newer
+//! epoch can only name files in the latest manifest.
 //!
-//! Epochs are unique and ascending over all incarnations of a job, which makes the rules short:
-//! - A state file may go iff no retained manifest names it and its epoch (in its path) is at most the last completed
-//!   one. Later ones are of a checkpoint in flight.
-//! - A manifest may go iff it is not retained and is older than the last completed one. Later ones were put to be
-//!   recorded.
-//! - Of a job that has ended everything may go that no retained manifest names: no checkpoint is to come.
+//! Epochs are unique and ascending across all incarnations of a job, which keeps the rules short:
+//! - A state file may be deleted iff no retained manifest names it and its epoch (in its path) is at most the last
+//!   completed one. Later files belong to an in-flight checkpoint.
+//! - A manifest may be deleted iff it is not retained and is older than the last completed one. Later manifests are
+//!   about to be recorded.
+//! - Once a job has ended, everything that no retained manifest names may be deleted, since no checkpoint will follow.
 //!
-//! They hold only if the rest keeps to this: one checkpoint of a job is in flight at a time; a worker learns that epoch
-//! n is complete before it is told to begin n + 1 (also after it has dialled in anew), and so does a task that hears of
-//! n + 1 by a barrier from another worker first, or it would reuse files of the one before n; and a job restored from
-//! a foreign savepoint gives out only epochs above the savepoint's, or its own files could meet those that were copied
-//! in.
+//! The rules rely on these invariants. A job has at most one checkpoint in flight. A worker learns that epoch n is
+//! complete before it is asked to start n + 1, even after reconnecting; so does a task that first learns of n + 1 from
+//! another worker's barrier, or it would reuse files of the checkpoint before n. A job restored from another job's
+//! savepoint uses only epochs higher than the savepoint's, or its own files could collide with the copied ones.
 
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::ids::Epoch;
@@ -24,17 +23,17 @@ use std::collections::{BTreeSet, HashSet};
 #[cfg(test)]
 mod tests;
 
-/// What may be deleted: the manifests first, so that none ever names a file that is gone.
+/// The objects that may be deleted. Manifests are deleted first, so that none ever names a missing file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Garbage {
     pub manifests: Vec<Epoch>,
-    /// Paths below the job's root.
+    /// Paths relative to the job's root.
     pub files: Vec<String>,
 }
 
-/// `retained` are the manifests that the log retains, pinned ones and the last completed one among them;
-/// `objects` the state files and `on_disk` the manifests that exist. Of a job that has ended there is no last completed
-/// one: none of its epochs is to come.
+/// Finds a job's garbage. `retained` are the manifests that the log retains, including pinned ones and the last
+/// completed one. `objects` are the existing state files, and `on_disk` the existing manifests. `last_completed` is
+/// None for a job that has ended and so has no future epochs.
 pub fn sweep(
     retained: &[Manifest],
     objects: Vec<String>,
@@ -42,7 +41,7 @@ pub fn sweep(
     last_completed: Option<Epoch>,
 ) -> Garbage {
     let epochs: BTreeSet<Epoch> = retained.iter().map(|manifest| manifest.epoch).collect();
-    // Without the newest checkpoint's manifest nothing is known about what may be reused.
+    // Without the latest checkpoint's manifest it is unknown which files may be reused, so delete nothing.
     if last_completed.is_some_and(|last| !epochs.contains(&last)) {
         return Garbage::default();
     }

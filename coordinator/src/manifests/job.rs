@@ -1,4 +1,4 @@
-//! Whether a checkpoint fits the job that is to go on from it.
+//! Checks whether a checkpoint is compatible with the job that resumes from it.
 
 use super::{Manifests, Result, fit};
 use ef_proto::checkpoint::Manifest;
@@ -6,7 +6,7 @@ use ef_proto::error::Error;
 use ef_proto::plan::Plan;
 use serde_json::json;
 
-/// Refuses a checkpoint with state that the plan has no operator for, and one of another number of key groups.
+/// Rejects a checkpoint with a different number of key groups, or with state for which the plan has no operator.
 pub fn check(manifest: &Manifest, plan: &Plan) -> Result<()> {
     if manifest.max_parallelism != plan.max_parallelism {
         let (was, is) = (manifest.max_parallelism, plan.max_parallelism);
@@ -22,8 +22,8 @@ pub fn check(manifest: &Manifest, plan: &Plan) -> Result<()> {
     )))
 }
 
-/// Puts an earlier edition's plan in the place of this one, if that has an operator for all state of the checkpoint and this one
-/// has not. True: it did.
+/// Replaces the plan with that of an earlier planner edition, if only that has an operator for all of the checkpoint's
+/// state. Returns true if it did.
 pub fn date_back(plan: &mut Plan, manifest: &Manifest) -> bool {
     let fits = |plan: &Plan| fit::lost(manifest, plan).next().is_none();
     let earlier = std::mem::take(&mut plan.earlier);
@@ -31,13 +31,14 @@ pub fn date_back(plan: &mut Plan, manifest: &Manifest) -> bool {
         return false;
     }
     let Some(earlier) = earlier.into_iter().find(fits) else { return false };
-    // What was set since planning holds for each of them.
+    // Replace only the graph: settings changed since planning apply to every edition.
     (plan.operators, plan.edges) = (earlier.operators, earlier.edges);
     true
 }
 
 impl Manifests {
-    /// Notes at the first start which job this directory belongs to; later, checks that `restore` fits `plan`.
+    /// At the first start, records which job this directory belongs to. At later starts, checks that `restore` is
+    /// compatible with `plan`.
     pub async fn check_or_create_job(&self, plan: &Plan, restore: Option<&Manifest>, now_ms: i64) -> Result<()> {
         if let Some(manifest) = restore {
             return check(manifest, plan);
@@ -46,7 +47,7 @@ impl Manifests {
             plan.operators.iter().map(|operator| (operator.id.to_string(), json!(operator.name))).collect();
         let job = json!({ "job": self.job.0, "name": plan.name, "created_at_ms": now_ms, "operators": operators });
         let bytes = format!("{job:#}\n").into_bytes();
-        // It exists after a start that completed no checkpoint: nothing can be lost by another SQL.
+        // The file may exist from a start that completed no checkpoint. Different SQL cannot lose any state then.
         self.root.create("job.json", bytes.into()).await.map(drop)
     }
 }

@@ -1,6 +1,6 @@
-//! Whether a running job can go on with another text: by its state, and by what its tables say. An operator of a table keeps
-//! what it has in files and at brokers under the job's id and the table's name, so a table that now means something else
-//! would take over what is not its own. Pure.
+//! Checks whether a running job can continue with new SQL, based on its state and its table definitions. A source or
+//! sink stores data in files and at brokers under the job's id and the table's name, so a table that now refers to
+//! something else would take over data that is not its own. No I/O.
 
 use super::{Result, fit};
 use ef_proto::checkpoint::Manifest;
@@ -8,7 +8,7 @@ use ef_proto::connector::{Described, KafkaTopics, SinkConnector, SourceConnector
 use ef_proto::error::Error;
 use ef_proto::plan::{OperatorKind, Plan};
 
-/// Refuses to lose state that the plan has no place for, unless it may be left behind.
+/// Rejects a plan that has no operator for some of the state, unless dropping state is allowed.
 pub fn check_state(manifest: &Manifest, plan: &Plan, lets_state_go: bool) -> Result<()> {
     if lets_state_go {
         return Ok(());
@@ -16,18 +16,19 @@ pub fn check_state(manifest: &Manifest, plan: &Plan, lets_state_go: bool) -> Res
     fit::check_updates(manifest, plan, fit::ANEW)?;
     let Some(lost) = fit::lost_names(manifest, plan) else { return Ok(()) };
     Err(Error::invalid(format!(
-        "checkpoint {} holds state of operators that the new text does not have: {}; keep that part of the text \
-         as it was, or leave that state behind with --allow-non-restored-state",
+        "checkpoint {} holds state of operators that the new revision does not have: {}; keep that part of \
+         the SQL as it was, or leave that state behind with --allow-non-restored-state",
         manifest.epoch, lost
     )))
 }
 
-/// Refuses what a job cannot change while it keeps its state. Otherwise says, in a line each, what the changes mean.
+/// Rejects changes that a job cannot make while keeping its state. Otherwise returns one notice per change that
+/// explains its effect.
 pub fn check_plans(old: &Plan, new: &Plan) -> Result<Vec<String>> {
     if old.max_parallelism != new.max_parallelism {
         let (was, is) = (old.max_parallelism, new.max_parallelism);
         return Err(Error::invalid(format!(
-            "the job has a maximum parallelism of {was}, and the new text {is}; it cannot change: SET \
+            "the job has a maximum parallelism of {was}, and the new revision {is}; it cannot change: SET \
              'pipeline.max-parallelism' = '{was}'"
         )));
     }
@@ -49,12 +50,12 @@ pub fn check_plans(old: &Plan, new: &Plan) -> Result<Vec<String>> {
 
 fn other_table(table: &str, what: &str) -> Error {
     Error::invalid(format!(
-        "table `{table}`: {what}, so that the job cannot go on from where it is; give the changed table another name: then it \
-         starts anew"
+        "table `{table}`: {what}, so that the job cannot resume from its position; give the changed table \
+         another name: then it starts from scratch"
     ))
 }
 
-/// Err: what has changed that must not.
+/// Compares a source's old and new options. Returns notices, or fails with the change that is not allowed.
 fn source(old: &SourceConnector, new: &SourceConnector) -> std::result::Result<Vec<String>, String> {
     use SourceConnector::*;
     let mut notices = Vec::new();
@@ -108,7 +109,7 @@ fn source(old: &SourceConnector, new: &SourceConnector) -> std::result::Result<V
     Ok(notices)
 }
 
-/// What is stored belongs to what `old` stands for.
+/// Checks that a connector still refers to the same external resource, to which its stored state belongs.
 fn same_identity(old: &Described, new: &Described) -> std::result::Result<(), String> {
     match old.identity.is_empty() || (&old.name, &old.identity) == (&new.name, &new.identity) {
         true => Ok(()),
@@ -116,7 +117,8 @@ fn same_identity(old: &Described, new: &Described) -> std::result::Result<(), St
     }
 }
 
-/// Rows that wait for their checkpoint are written by the sink that made them.
+/// Compares a sink's old and new options. Rows that wait for their checkpoint must be committed by the same kind of
+/// sink that wrote them.
 fn sink(old: &SinkConnector, new: &SinkConnector) -> std::result::Result<(), String> {
     if let (SinkConnector::Bridge(old), SinkConnector::Bridge(new)) = (old, new)
         && (&old.stream, &old.site) != (&new.stream, &new.site)
@@ -173,7 +175,7 @@ mod tests {
     const MQTT: &str = "'connector' = 'mqtt', 'format' = 'json', ";
 
     #[test]
-    fn tables_that_mean_something_else_are_refused_by_name() {
+    fn tables_that_refer_to_something_else_are_refused_by_name() {
         let print = "'connector' = 'print'";
         let datagen = "'connector' = 'datagen'";
         let files = |path: &str| format!("{FILES}'{path}'");
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_change_means_is_said() {
+    fn allowed_changes_are_explained_in_notices() {
         let print = "'connector' = 'print'";
         let kafka = |topic: &str| format!("{KAFKA}'properties.bootstrap.servers' = 'h:1', 'topic' = '{topic}'");
         let mqtt = |url: &str, topic: &str| format!("{MQTT}'topic' = '{topic}', 'url' = 'mqtt://{url}'");

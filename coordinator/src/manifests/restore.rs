@@ -1,4 +1,4 @@
-//! A checkpoint that the user names by its path or URL, of this job's root or of another one.
+//! Loads a checkpoint that the user specifies by path or URL, from this job's root or from another job's.
 
 use super::{Manifests, Result, decode};
 use ef_proto::checkpoint::{Manifest, path};
@@ -8,8 +8,9 @@ use ef_store::{Location, Options, Patience, Root};
 use std::path::Path;
 
 impl Manifests {
-    /// Loads `.../chk/<epoch>` or `.../chk/<epoch>/manifest` of a directory or an object store. Files of another root
-    /// are copied into this one, so that later checkpoints may reuse them. `state` is where this job's own root lies.
+    /// Loads `.../chk/<epoch>` or `.../chk/<epoch>/manifest` from a directory or an object store. Files of another root
+    /// are copied into this one, so that later checkpoints can reuse them. `state` is the location that contains this
+    /// job's own root.
     pub async fn load(&self, location: &str, state: &Location, options: &Options) -> Result<Manifest> {
         let (given, epoch) = split(location).ok_or_else(|| {
             Error::invalid(format!(
@@ -49,7 +50,7 @@ impl Manifests {
     }
 }
 
-/// The root of a checkpoint's job, and its epoch.
+/// Splits a checkpoint's path into its job's root and its epoch.
 pub(super) fn split(location: &str) -> Option<(&str, Epoch)> {
     let directory = location.trim_end_matches('/');
     let directory = directory.strip_suffix("/manifest").unwrap_or(directory);

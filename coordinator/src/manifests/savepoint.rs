@@ -1,8 +1,9 @@
-//! Savepoints: a completed checkpoint copied to a place of its own, in the layout of a job's root.
+//! Savepoints: a completed checkpoint copied to its own location, with the layout of a job's root.
 //!
-//! The order: `savepoint.json` (for people, and the mark of a savepoint) → state files → the manifest. One that has its
-//! manifest is complete; a copy that was interrupted is repeated or disposed of. Disposing goes the other way, so that
-//! a savepoint that looks complete always is. Whoever copies from a job's root pins the checkpoint meanwhile.
+//! Write order: `savepoint.json` (information for users, and the marker of a savepoint) → state files → the manifest. A
+//! savepoint with a manifest is complete; an interrupted copy is repeated or disposed of. Disposal uses the reverse
+//! order, so a savepoint that looks complete always is. The caller must pin the checkpoint while copying it from a
+//! job's root.
 
 pub use super::fit::{check, half_read, mapping, places};
 
@@ -15,10 +16,10 @@ use ef_store::{Location, Options, Patience, Root};
 use serde_json::json;
 use std::path::Path;
 
-/// What makes a directory a savepoint.
+/// The marker file that identifies a directory as a savepoint.
 const MARK: &str = "savepoint.json";
 
-/// What a savepoint says of itself to people, besides its state. The same for every repetition of one copy.
+/// The descriptive metadata stored with a savepoint. It must be identical each time the same copy is retried.
 #[derive(Clone, Debug)]
 pub struct About {
     pub job_name: String,
@@ -26,7 +27,7 @@ pub struct About {
     pub created_at_ms: u64,
 }
 
-/// Copies a checkpoint from its job's root to `to`, a place that nobody else uses; returns how many bytes it has there.
+/// Copies a checkpoint from its job's root to the unused location `to`. Returns the savepoint's size in bytes.
 pub async fn copy(from: &Root, manifest: &Manifest, about: &About, to: &Root) -> Result<u64> {
     let place = Manifests { job: manifest.job.clone(), root: to.clone(), claim: None };
     place.create(MARK, mark(manifest, about)).await?;
@@ -45,8 +46,8 @@ fn mark(manifest: &Manifest, about: &About) -> Vec<u8> {
     format!("{mark:#}\n").into_bytes()
 }
 
-/// Opens a savepoint or a checkpoint by its directory: of `<path>` it is the newest below `<path>/chk`, or it is the
-/// given one of `<path>/chk/<epoch>` and `<path>/chk/<epoch>/manifest`.
+/// Opens a savepoint or a checkpoint by its directory. `<path>` means the latest checkpoint in `<path>/chk`;
+/// `<path>/chk/<epoch>` and `<path>/chk/<epoch>/manifest` mean that specific one.
 pub async fn load(location: &str, options: &Options) -> Result<(Root, Manifest)> {
     let (place, epoch) = match split(location) {
         Some((place, epoch)) => (place, Some(epoch)),
@@ -75,7 +76,7 @@ pub async fn load(location: &str, options: &Options) -> Result<(Root, Manifest)>
     Ok((root, decode(&bytes, epoch, &shown)?))
 }
 
-/// A place that exists; None for a directory that does not, and is not made by looking.
+/// Opens an existing location. Returns None for a missing directory, without creating it.
 pub fn open(place: &str, options: &Options) -> Result<Option<Root>> {
     let location = Location::parse(place)?;
     if let Location::Directory(directory) = &location
@@ -86,13 +87,13 @@ pub fn open(place: &str, options: &Options) -> Result<Option<Root>> {
     Root::open(&location, options, Patience::Full).map(Some)
 }
 
-/// Deletes a savepoint, or what an interrupted copy or disposal has left of one. Refuses what is not a savepoint, a
-/// running job's root above all.
+/// Deletes a savepoint, or the remains of an interrupted copy or disposal. Refuses anything that is not a savepoint, in
+/// particular a running job's root.
 pub async fn dispose(root: &Root) -> Result<()> {
     let names = root.names("").await?;
     let manifests: Vec<&String> = names.iter().filter(|name| path::manifest_epoch(name).is_some()).collect();
     let files = names.iter().filter(|name| path::state_file_origin(name).is_some());
-    // What copies that were killed have left.
+    // Partial files left by copies that were killed.
     let mut half_written = root.half_written("").await?;
     half_written.retain(|name| {
         let name = name.rsplit_once('#').map_or("", |(name, _)| name);
@@ -108,7 +109,7 @@ pub async fn dispose(root: &Root) -> Result<()> {
     for name in manifests.into_iter().chain(files).chain(&half_written) {
         root.delete(name).await?;
     }
-    // Last: as long as it is there, an interrupted disposal can be repeated.
+    // Delete the marker last: while it exists, an interrupted disposal can be repeated.
     root.delete(MARK).await?;
     if let Some(local) = &root.local {
         remove_empty(local);
@@ -116,25 +117,25 @@ pub async fn dispose(root: &Root) -> Result<()> {
     Ok(())
 }
 
-/// Removes a directory and those in it as far as they are empty; what somebody else put there stays.
+/// Recursively removes empty directories. Files that others have put there stay.
 fn remove_empty(directory: &Path) {
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             remove_empty(&entry.path());
         }
     }
-    // Fails for one that is not empty, and an empty one that stays harms nobody.
+    // This fails for a non-empty directory, and a leftover empty one is harmless.
     let _ = std::fs::remove_dir(directory);
 }
 
 impl Manifests {
-    /// Copies the files of a foreign savepoint into this job's root, so that the job restores from there and reuses
-    /// them in its checkpoints. The job's own epochs must then be higher than the savepoint's: its files' names carry
-    /// theirs, and must not meet those that came along.
+    /// Copies the files of another job's savepoint into this job's root, so that the job restores from there and reuses
+    /// them in its checkpoints. The job's own epochs must then be higher than the savepoint's, because file names
+    /// contain the epoch and must not collide with the copied ones.
     pub async fn import(&self, root: &Root, manifest: &Manifest) -> Result<()> {
         let canonical = |root: &Root| root.local.as_deref().and_then(|local| std::fs::canonicalize(local).ok());
         let same = canonical(root).is_some_and(|place| canonical(&self.root) == Some(place));
-        // Elsewhere than in a file system, files that are there already are recognized by their content.
+        // In an object store, the copy recognizes existing files by their content.
         if same { Ok(()) } else { ef_store::copy(root, &self.root, manifest.files()).await }
     }
 }
@@ -157,13 +158,13 @@ mod tests {
         Root::open(&Location::Memory, &Options::default(), Patience::Full).expect("memory only").below("some/where")
     }
 
-    /// How many of a manifest's files are in a job's root.
+    /// Counts how many of a manifest's files exist in a job's root.
     async fn present(manifests: &Manifests, manifest: &Manifest) -> usize {
         let names = manifests.root().names("shared").await.expect("lists");
         manifest.files().filter(|file| names.contains(&file.path)).count()
     }
 
-    /// A job with a checkpoint of files of two epochs.
+    /// A job with a checkpoint whose files come from two epochs.
     async fn checkpoint(state: &Root) -> (Manifests, Manifest) {
         let manifests = Manifests::open_shared(state, job()).expect("opens");
         let files = [file(1, 3, "a.sst"), file(1, 4, "b.sst")];
@@ -219,7 +220,7 @@ mod tests {
             let to = directory(&place);
             let error = copy(manifests.root(), &manifest, &about(), &to).await.expect_err("a file is missing");
             assert!(error.message.contains(&lost.path), "{error}");
-            // As a copy that is killed leaves it.
+            // Create what a killed copy leaves behind.
             std::fs::write(place.join(format!("{}#1", lost.path)), "half").expect("writable");
             let given = place.to_str().expect("utf-8");
             assert_eq!(load(given, &Options::default()).await.expect_err("incomplete").code, Code::NotFound);
@@ -236,7 +237,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_savepoints_are_disposed_of_and_only_what_is_theirs() {
+    async fn dispose_deletes_only_savepoints_and_only_their_files() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let (manifests, manifest) = checkpoint(&directory(&scratch.path().join("state"))).await;
         let before = present(&manifests, &manifest).await;

@@ -1,9 +1,9 @@
-//! A job's checkpoints in a cluster, where the replicated log says which of them exist: a manifest counts once it is
-//! recorded there, and what is retired there may be deleted here. Many processes may look at one root; none locks it.
+//! A job's checkpoints in a cluster, where the replicated log determines which of them exist: a manifest counts once it
+//! is recorded there, and may be deleted once it is retired there. Many processes may read one root; none locks it.
 //!
-//! Obligations of whoever leads: epochs are given out by the log and are never reused; a manifest is put before it is
-//! recorded; a retirement is recorded before its sweep. With these a deposed leader can neither replace a manifest nor
-//! delete what the new one needs.
+//! The leader must guarantee that epochs are assigned by the log and never reused, that a manifest is written before it
+//! is recorded, and that a retirement is recorded before its sweep. Then a deposed leader can neither replace a
+//! manifest nor delete anything that the new leader needs.
 
 use super::gc::{self, Garbage};
 use super::{Manifests, Result, job_root, unavailable};
@@ -12,7 +12,7 @@ use ef_proto::ids::{Epoch, JobId};
 use ef_store::Root;
 
 impl Manifests {
-    /// `jobs/<job>` of a state directory, for a process that does not have it to itself.
+    /// Opens `jobs/<job>` of a state directory without claiming it exclusively.
     pub fn open_shared(state: &Root, job: JobId) -> Result<Manifests> {
         let root = job_root(state, &job)?;
         if let Some(local) = &root.local {
@@ -24,10 +24,10 @@ impl Manifests {
         Ok(Manifests { job, root, claim: None })
     }
 
-    /// Deletes what [`gc::sweep`] finds useless, manifests first, and returns it. A sweep that was interrupted is
-    /// completed by the next.
+    /// Deletes the garbage that [`gc::sweep`] finds, manifests first, and returns it. The next sweep completes an
+    /// interrupted one.
     pub async fn sweep(&self, retained: &[Manifest], last_completed: Option<Epoch>) -> Result<Garbage> {
-        // The process that has taken the job over may have started from what would go.
+        // If another process has taken over the job, it may have restored from objects that this sweep would delete.
         self.check_claim().await?;
         let on_disk = self.list().await?;
         let objects = self.state_files().await?;
@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn leaders_share_a_root_and_the_first_content_of_an_epoch_stays() {
+    async fn leaders_share_a_root_and_the_first_manifest_of_an_epoch_wins() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         for location in [Location::Memory, Location::Directory(scratch.path().into())] {
             let state = state(&location).await;
@@ -66,7 +66,7 @@ mod tests {
             new.put(&manifest(1, 1, [])).await.expect("the same again");
             let error = new.put(&manifest(1, 2, [])).await.expect_err("another content");
             assert_eq!(error.code, Code::Conflict);
-            // A claimed incarnation, which stops `put`, means nothing here.
+            // A claimed incarnation would fence off an exclusive `put`, but has no effect on a shared root.
             old.next_incarnation(1).await.expect("claims");
             new.next_incarnation(2).await.expect("claims");
             old.put(&manifest(2, 1, [])).await.expect("the log decides");
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_killed_put_has_left_goes_once_no_put_of_its_epoch_can_be_under_way() {
+    async fn partial_manifest_is_deleted_once_its_put_cannot_be_in_flight() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let state = state(&Location::Directory(scratch.path().into())).await;
         let manifests = Manifests::open_shared(&state, job()).expect("no lock");
@@ -117,7 +117,7 @@ mod tests {
         assert_eq!(gone.files.len(), 2, "{gone:?}");
         assert_eq!(there(), [[false; 2], [false; 2], [true; 2]], "of 4 a put may be under way");
         assert!(!root.join("chk/00000000000000000002").exists());
-        // Of a job that has ended nothing is.
+        // Once the job has ended, no put can be in flight.
         manifests.sweep(std::slice::from_ref(&newest), None).await.expect("sweeps");
         assert_eq!(there(), [[false; 2]; 3]);
         assert_eq!(manifests.get(Epoch(3)).await, Ok(newest));

@@ -1,4 +1,4 @@
-//! Manifests in a store: create-only, retention, garbage collection, damage.
+//! Tests of manifests in a store: create-only writes, retention, garbage collection, and corruption.
 
 use super::*;
 use ef_proto::checkpoint::{Layout, OperatorState, StateFile, SubtaskState};
@@ -37,7 +37,7 @@ pub(super) fn file(incarnation: u64, epoch: u64, name: &str) -> StateFile {
     StateFile { path, name: name.into(), bytes: 3, crc32: crc32fast::hash(b"sst") }
 }
 
-/// This job's manifests in a state directory, or in memory.
+/// Opens the test job's manifests in a state directory or in memory.
 async fn open(location: &str) -> Result<Manifests> {
     let state = Root::open_checked(&Location::parse(location)?, &Options::default(), 1).await?;
     Manifests::open(&state, job())
@@ -152,7 +152,7 @@ async fn load(manifests: &Manifests, given: &str, state: &str) -> Result<Manifes
 }
 
 #[test]
-fn another_sql_is_told_which_state_it_would_lose() {
+fn changed_sql_is_refused_with_the_state_it_would_lose() {
     let plan = Plan {
         name: "job".into(),
         operators: Vec::new(),

@@ -1,5 +1,6 @@
-//! Tokens and members, as the log keeps them: of secrets and keys only hashes. The rules of joining are here, because they
-//! must hold in the order of the log: two machines that use a token's last use at once are told apart when it is applied.
+//! Tokens and members as stored in the replicated log, with only hashes of secrets and keys. The enrolment rules are
+//! here because they must hold in log order: if two machines race for a token's last use, the winner is decided when
+//! the commands are applied.
 
 use crate::access::Level;
 use ef_proto::error::{Code, Error};
@@ -8,45 +9,45 @@ use ef_tls::Role;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// How long after its end a certificate can be renewed by its key.
+/// How long after its expiry a certificate can still be renewed with its key.
 pub const GRACE_MS: u64 = 180 * 24 * 3_600_000;
-/// A token that can no longer be used is listed for so long.
+/// How long a token that can no longer be used stays listed.
 const TOKEN_SHOWN_MS: u64 = 30 * 24 * 3_600_000;
-/// Members and tokens that are kept; an entry takes a few hundred bytes of each snapshot.
+/// Maximum number of members, and of tokens. Each entry adds a few hundred bytes to every snapshot.
 const KEPT_MAX: usize = 20_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Access {
     pub tokens: BTreeMap<String, Token>,
-    /// By role and name: `worker/w1`.
+    /// Members, keyed by role and name, such as `worker/w1`.
     pub members: BTreeMap<String, Member>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Token {
     pub id: String,
-    /// SHA-256 of its secret.
+    /// SHA-256 of the token's secret.
     pub hash: String,
     pub grants: Grants,
     pub created_by: String,
     pub created_at_ms: u64,
-    /// 0: never.
+    /// Expiry time. 0 means that the token never expires.
     pub expires_at_ms: u64,
-    /// How many machines may join by it; 0: any number.
+    /// How many machines may join with this token. 0 means unlimited.
     pub uses: u32,
     pub used: u32,
     #[serde(default)]
     pub revoked: bool,
 }
 
-/// What a token is good for.
+/// What a token permits: joining as a machine, or calling the API as a user.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Grants {
     Join {
         role: Role,
         tier: Option<Tier>,
-        /// Pattern; empty: any site.
+        /// A pattern of site names. Empty allows any site.
         site: String,
     },
     Call {
@@ -63,16 +64,16 @@ pub struct Member {
     pub name: String,
     pub tier: Option<Tier>,
     pub site: String,
-    /// SHA-256 of its public key.
+    /// SHA-256 of the member's public key.
     pub key: String,
-    /// That of the key with which it asked for this certificate: it goes on to use that one if the answer gets lost.
+    /// Hash of the key with which the member requested this certificate. It keeps using that key if the response is lost.
     #[serde(default)]
     pub previous_key: String,
-    /// The root that signed its certificate.
+    /// The root that signed the member's certificate.
     pub root: String,
     pub issued_at_ms: u64,
     pub expires_at_ms: u64,
-    /// The token by which it joined.
+    /// The token with which the member joined.
     pub token: String,
     #[serde(default)]
     pub revoked: bool,
@@ -85,10 +86,10 @@ pub enum Change {
     RevokeToken {
         id: String,
     },
-    /// With a new certificate: the first, or a later one.
+    /// Records a member with its new certificate, either the first or a renewal.
     Enrol(Member),
     RevokeMember(Member),
-    /// This root signs from now on.
+    /// This root signs certificates from now on.
     Root {
         id: String,
     },
@@ -99,7 +100,7 @@ impl Member {
         member_id(self.role, &self.name)
     }
 
-    /// One whose certificate comes from outside: it is not known when that ends.
+    /// A revoked member with an externally issued certificate, whose expiry is unknown.
     pub fn revoked(role: Role, name: String, now_ms: u64) -> Member {
         Member {
             role,
@@ -120,16 +121,17 @@ impl Member {
         self.key == key || self.previous_key == key
     }
 
-    /// No certificate or key proves this member any more.
+    /// Whether no certificate or key can authenticate this member any more.
     fn is_over(&self, now_ms: u64) -> bool {
         let grace = if self.revoked { 0 } else { GRACE_MS };
         self.expires_at_ms.saturating_add(grace) <= now_ms
     }
 
-    /// Refuses a tier or site that its token did not grant.
+    /// Rejects a tier or site that the member's token did not grant.
     pub fn check_place(&self, tier: Tier, site: &str) -> Result<(), Error> {
         let wrong = |what: &str, found: &dyn std::fmt::Display, granted: &dyn std::fmt::Display| {
-            let message = format!("`{}` joined for the {what} `{granted}` and says that it is in `{found}`", self.name);
+            let message =
+                format!("`{}` joined for the {what} `{granted}` and reports that it is in `{found}`", self.name);
             Err(Error::new(Code::Denied, message))
         };
         match self.tier {
@@ -152,7 +154,7 @@ fn denied(message: String) -> Error {
 }
 
 impl Token {
-    /// Why it cannot be used; one answer for a wrong secret and an unknown id.
+    /// Checks that the token is usable. A wrong secret gives the same error as an unknown id.
     pub fn check(&self, hash: &str, now_ms: u64) -> Result<(), Error> {
         if self.hash != hash {
             return Err(unknown_token());
@@ -170,7 +172,7 @@ impl Token {
         Ok(())
     }
 
-    /// It need not be listed any more.
+    /// Whether the token is unusable and old enough to be dropped from the list.
     fn is_over(&self, now_ms: u64) -> bool {
         self.state(now_ms) != "VALID" && self.created_at_ms + TOKEN_SHOWN_MS < now_ms
     }
@@ -198,8 +200,8 @@ impl Access {
         self == &Access::default()
     }
 
-    /// Whether a machine may have this certificate. A member may ask again with the same key: the answer may have got lost, or
-    /// it was given a new token.
+    /// Checks whether a machine may get this certificate. A member may ask again with the same key, because the
+    /// response may have been lost or it may have been given a new token.
     pub fn check_enrol(&self, member: &Member) -> Result<(), Error> {
         let id = member.id();
         let known = self.members.get(&id);
@@ -320,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn token_for_one_lets_one_in_however_often_it_asks() {
+    fn single_use_token_admits_one_machine_however_often_it_asks() {
         let mut access = Access::default();
         access.apply(Change::CreateToken(token("t", 1)));
         let first = member("w1", "k1", "t", 0);
@@ -328,15 +330,15 @@ mod tests {
             assert_eq!(access.check_enrol(&first), Ok(()));
             access.apply(Change::Enrol(first.clone()));
         }
-        // Both were let through before either was applied.
+        // The leader accepted both requests before either was applied.
         access.apply(Change::Enrol(member("w2", "k2", "t", 0)));
         assert_eq!((access.members.len(), access.tokens["t"].used, access.tokens["t"].state(0)), (1, 1, "USED"));
         assert!(access.check_enrol(&member("w1", "k2", "t", 0)).is_err(), "another machine of the same name");
     }
 
-    /// Decisions that a leader has let through are in its log or lost with it, and machines that hear nothing ask again.
+    /// Decisions that a leader has accepted are either in its log or lost with it, and machines that get no response retry.
     #[test]
-    fn last_use_of_a_token_lets_one_machine_in_whatever_becomes_of_the_leaders() {
+    fn last_use_of_a_token_admits_one_machine_across_leader_changes() {
         for seed in 0..1000 {
             let mut rng = SmallRng::seed_from_u64(seed);
             let mut access = Access::default();
@@ -345,7 +347,7 @@ mod tests {
             let mut answered = BTreeSet::new();
             for _ in 0..40 {
                 match rng.random_range(0..10) {
-                    // The leader changes: what it had not recorded is gone, and the machines do not know.
+                    // The leader changes: its unrecorded decisions are lost without the machines knowing.
                     0 => decided.truncate(rng.random_range(0..=decided.len())),
                     1..=5 => {
                         let name = ["w1", "w2", "w3"][rng.random_range(0..3)];
@@ -383,17 +385,17 @@ mod tests {
         assert!(error.code == Code::Denied && error.message.contains("revoked"), "{error}");
         access.apply(Change::Enrol(late));
         assert!(access.members["worker/w1"].revoked);
-        // Its name is free for another machine with a token.
+        // The revoked member's name is free for another machine with a token.
         access.apply(Change::Enrol(member("w1", "k9", "t", 70 * DAY)));
         assert!(!access.members["worker/w1"].has_key("k1"), "the old machine is not taken for the new one");
         assert!(!access.members["worker/w1"].revoked && access.tokens["t"].used == 2);
-        // And after the time of grace nobody remembers it.
+        // After the grace period the member is forgotten.
         access.apply(Change::Enrol(member("w2", "k3", "t", 300 * DAY)));
         assert!(!access.members.contains_key("worker/w1"));
     }
 
     #[test]
-    fn machine_stays_where_its_token_puts_it() {
+    fn machine_is_bound_to_the_tier_and_site_of_its_token() {
         let member = member("w1", "k1", "t", 0);
         assert_eq!(member.check_place(Tier::Gateway, "plant-a/line-3"), Ok(()));
         assert!(member.check_place(Tier::Cloud, "plant-a/line-3").is_err());

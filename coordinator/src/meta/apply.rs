@@ -1,4 +1,5 @@
-//! A command → the new state. Commands about what is no longer there change nothing: they were decided before it went.
+//! Applies a command to the replicated state. Commands about something that no longer exists have no effect: they were
+//! decided before it was removed.
 
 use super::job::{Job, Pending};
 use super::{
@@ -23,7 +24,7 @@ impl Meta {
             Command::Access(change) => self.access.apply(*change),
             Command::TermsAbove(term) => {
                 self.terms_above = self.terms_above.max(term);
-                // A cancelled part may have started again since the backup.
+                // A cancelled part may have been restarted since the backup, so its data must be kept.
                 self.jobs.values_mut().for_each(|job| job.abandoned = false);
             }
             Command::WorkerTiers(tiers) => self.worker_tiers = tiers,
@@ -43,7 +44,8 @@ impl Meta {
             }
             Command::SavepointDisposed { id, at_ms } => {
                 if let Some(savepoint) = self.savepoints.remove(&id) {
-                    // Without the savepoint, the job's last checkpoint is what another may go on from.
+                    // Only a completed savepoint releases the site parts. Otherwise another job may still resume from
+                    // the last checkpoint.
                     let is_last = savepoint.state == SavepointState::Completed;
                     let held = self.jobs.get(&savepoint.job).filter(|job| is_last && job.is_held_for(&id));
                     if let Some(line) = held.and_then(|job| job.part.as_ref()).map(|part| part.job.clone()) {
@@ -80,7 +82,7 @@ impl Meta {
                     job.cause = cause.clone();
                 }
                 if job.state != JobState::Stopping {
-                    // Said already, by the failure.
+                    // Set the state without an event: the FAILURE event already reports it.
                     if job.state != JobState::Restarting {
                         job.since_ms = at_ms;
                     }
@@ -96,7 +98,7 @@ impl Meta {
                 }
             }
             Command::Complete { job, at_ms, checkpoint } => {
-                // Of a job that has ended meanwhile everything may have been swept already.
+                // Ignore this if the job has ended meanwhile: its files may already be deleted.
                 let Some(job) = self.running(&job) else { return };
                 let message = format!("checkpoint {} is complete: {} bytes", checkpoint.epoch, checkpoint.bytes);
                 if checkpoint.cause != "periodic" {
@@ -132,7 +134,7 @@ impl Meta {
                 if let Some(first) = &mut job.stopping {
                     first.waits &= stopping.waits;
                     first.alone |= stopping.alone;
-                    // Sources have ended by the first; a second savepoint is taken with it.
+                    // The first stop has already ended the sources; a second savepoint is taken from the same checkpoint.
                     return job.event(at_ms, "STATE", "is to stop already");
                 }
                 job.stopping = Some(stopping);
@@ -159,13 +161,13 @@ impl Meta {
             Command::Hold { job, at_ms, regions } => {
                 let Some(job) = self.running(&job) else { return };
                 job.parts = Parts::Held;
-                let message = "stopped with the job above, which has a savepoint".into();
+                let message = "stopped with the parent's job, which has a savepoint".into();
                 job.pend(at_ms, Pending { regions, rescale: None, message });
             }
             Command::Resume { job, at_ms } => {
                 let Some(job) = self.running(&job) else { return };
                 job.parts = Parts::Follow;
-                job.event(at_ms, "STATE", "goes on with the job above");
+                job.event(at_ms, "STATE", "resumes with the parent's job");
             }
             Command::GiveUp { job, at_ms, reason } => {
                 let Some(job) = self.running(&job) else { return };
@@ -175,7 +177,12 @@ impl Meta {
                 let Some(job) = self.running(&job) else { return };
                 job.proceed(at_ms, epoch);
                 if job.is_held() {
-                    set(job, at_ms, JobState::Pending, "waits for a job that starts from the savepoint above".into());
+                    set(
+                        job,
+                        at_ms,
+                        JobState::Pending,
+                        "waits for a job that starts from the parent's savepoint".into(),
+                    );
                 }
             }
         }
@@ -186,9 +193,10 @@ impl Meta {
         let inherited = part.as_ref().filter(|part| part.is_inherited(&id));
         let (incarnation, reserved, revision) = match (self.jobs.get(&id), inherited) {
             (Some(job), _) if !job.state.has_ended() => return,
-            // A job from above may start again under its id. Its old objects are in the store, so epochs and incarnations go on.
+            // A job from the parent may restart under the same id. Its old objects are still in the store, so epochs
+            // and incarnations continue.
             (Some(job), _) => (job.incarnation, job.reserved, job.next_revision()),
-            // Sites know the texts of the job before by their numbers.
+            // Continue the predecessor's revision numbers, because sites identify its SQL by them.
             (None, Some(part)) => match self.held(&part.job) {
                 Some(before) => (before.incarnation, Epoch(0), before.next_revision()),
                 None => return,
@@ -198,7 +206,8 @@ impl Meta {
         let parts = if inherited.is_some() { Parts::Claimed } else { Parts::Follow };
         let (restored_from, checkpoints) = match (restore, self.jobs.get(&id)) {
             (Some((from, record)), _) => (from, vec![record]),
-            // A part from above that has read its inputs to their end does not read them again for another text.
+            // A parent's part that has read all its inputs keeps its checkpoints, so that a new revision does not read
+            // them again.
             (None, Some(job)) if job.state == JobState::Finished => (String::new(), job.checkpoints.clone()),
             (None, _) => (String::new(), Vec::new()),
         };
@@ -239,7 +248,7 @@ impl Meta {
         };
         let from = if job.restored_from.is_empty() { String::new() } else { format!(" from {}", job.restored_from) };
         job.event(at_ms, "STATE", format!("submitted{from}"));
-        // Without operators here it completes no checkpoint.
+        // A job without operators here completes no checkpoint, so it takes over the site parts immediately.
         let takes_over = job.parts == Parts::Claimed && Plan::decode(&job.plan).is_ok_and(|p| p.operators.is_empty());
         let line = job.part.as_ref().filter(|_| takes_over).map(|part| part.job.clone());
         self.jobs.insert(id, job);
@@ -249,7 +258,7 @@ impl Meta {
 
     fn forget_old_jobs(&mut self) {
         let is_over = |job: &&Job| job.state.has_ended() && job.parts != Parts::Held;
-        // Previews do not displace jobs.
+        // Previews have their own limit, so that they do not displace jobs.
         for (is_preview, kept) in [(false, ENDED_MAX), (true, ENDED_PREVIEWS_MAX)] {
             let ended = self.jobs.values().filter(is_over).filter(|job| job.id.is_preview() == is_preview);
             let mut ended: Vec<(u64, JobId)> = ended.map(|job| (job.since_ms, job.id.clone())).collect();
@@ -260,7 +269,7 @@ impl Meta {
         }
     }
 
-    /// A job that has not ended.
+    /// Returns the job unless it has ended.
     fn running(&mut self, job: &JobId) -> Option<&mut Job> {
         self.jobs.get_mut(job).filter(|job| !job.state.has_ended())
     }
@@ -274,11 +283,11 @@ impl Meta {
     fn set_state(&mut self, job: &JobId, at_ms: u64, state: JobState, reason: String) {
         let is_saved = self.is_saved(job);
         let Some(job) = self.running(job) else { return };
-        // What failed before is behind it.
+        // The job has recovered from its earlier failure.
         if matches!(state, JobState::Running | JobState::Finished | JobState::Cancelled) {
             job.cause.clear();
         }
-        // Not a failure of its own: what now keeps the job from starting again.
+        // This is not a new failure, but the reason why the job cannot restart now.
         if state == JobState::Restarting {
             job.cause.clone_from(&reason);
         }
@@ -287,7 +296,7 @@ impl Meta {
             job.end_changes(at_ms, &format!("the job is {}", state.name()));
             job.abandoned = state == JobState::Cancelled && !is_saved;
             let is_continued = state == JobState::Finished && job.stopping.is_some() && !job.awaits_sites();
-            // So may another one, from the last checkpoint.
+            // A successor may also continue a failed job, from its last checkpoint.
             let has_failed = state == JobState::Failed && job.parts == Parts::Follow && job.newest().is_some();
             let holds = (is_continued || has_failed) && job.part.is_some() && job.above().is_none();
             job.parts = if holds { Parts::Held } else { Parts::Follow };
@@ -299,7 +308,7 @@ impl Meta {
         set(job, at_ms, state, reason);
     }
 
-    /// Savepoints below the old place have been moved with it.
+    /// Updates a job's checkpoint location, and the paths of the savepoints that were moved with it.
     fn relocate(&mut self, id: &JobId, at_ms: u64, state: String) {
         let Some(job) = self.jobs.get_mut(id) else { return };
         let old = std::mem::replace(&mut job.state_root, state.clone());

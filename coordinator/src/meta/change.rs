@@ -1,6 +1,6 @@
-//! What a job runs by, and how that changes: a rescale gives the same text another plan, a replacement another text. Both
-//! wait for a checkpoint as `pending`. Until a new text has completed a checkpoint of its own, the job keeps the one before
-//! and may go back to it.
+//! Changes to a job's plan: a rescale replans the same SQL, and a replacement brings a new revision. Both wait for a
+//! checkpoint as `pending`. Until a new revision has completed its own checkpoint, the job keeps the previous one and
+//! can roll back to it.
 
 use super::job::{Job, Pending};
 use super::{Part, hex};
@@ -16,26 +16,26 @@ pub struct Change {
     pub plan: Vec<u8>,
     pub parallelism: Option<u32>,
     pub overrides: BTreeMap<OperatorId, u32>,
-    /// None: it stays.
+    /// The new revision. None if the SQL is unchanged.
     #[serde(default)]
     pub text: Option<Text>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Text {
-    /// Counted over all texts that the job was given; the first is 1.
+    /// The revision number, counted over all SQL that the job was given. The first is 1.
     pub revision: u32,
     pub sql: String,
     pub vars: BTreeMap<String, String>,
     pub models: BTreeMap<String, String>,
-    /// State that its plan has no operator for may be left behind.
+    /// Whether state for which the plan has no operator may be dropped.
     #[serde(default)]
     pub lets_state_go: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<Part>,
 }
 
-/// The last text that a job was given in the place of another one.
+/// The revision and progress of the latest replacement of a job's SQL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replacement {
     pub revision: u32,
@@ -45,12 +45,12 @@ pub struct Replacement {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
-    /// For the checkpoint that it starts from.
+    /// The revision waits for the checkpoint that it starts from.
     Waiting,
-    /// Until it has completed a checkpoint.
+    /// The revision is on trial until it has completed a checkpoint.
     Starting,
     Running,
-    /// For this reason the job stays at the revision before, or has gone back to it.
+    /// The replacement was aborted or rolled back, for this reason.
     GivenUp(String),
 }
 
@@ -66,7 +66,7 @@ impl Stage {
 }
 
 impl Pending {
-    /// The text that is to take the place of the job's.
+    /// The new revision that will replace the job's current one, if any.
     pub fn text(&self) -> Option<&Text> {
         self.rescale.as_ref()?.text.as_ref()
     }
@@ -85,8 +85,8 @@ impl Job {
         self.replacement.as_ref().map_or(0, |last| last.revision).max(self.revision) + 1
     }
 
-    /// Beside what waits already: a job that is rescaled may be moved as well. The later plan counts.
-    /// A job that is to stop gives all of it up at once.
+    /// Adds a pending change, merged with any that is already pending: a job can be rescaled and moved at once. The
+    /// later plan wins. A stopping job aborts all pending changes immediately.
     pub fn pend(&mut self, at_ms: u64, more: Pending) {
         if let Some(text) = more.text() {
             self.replacement = Some(Replacement { revision: text.revision, stage: Stage::Waiting });
@@ -106,16 +106,16 @@ impl Job {
         }
     }
 
-    /// What waits for a checkpoint will not happen.
+    /// Aborts the change that is waiting for a checkpoint.
     pub fn give_up(&mut self, at_ms: u64, reason: &str) {
         let Some(pending) = self.pending.take() else { return };
-        self.event(at_ms, pending.kind(), format!("given up: {}: {reason}", pending.message));
+        self.event(at_ms, pending.kind(), format!("aborted: {}: {reason}", pending.message));
         if let Some(text) = pending.text() {
             self.settle(text.revision, Stage::GivenUp(reason.into()));
         }
     }
 
-    /// What waited for this checkpoint happens.
+    /// Applies the change that was waiting for this checkpoint.
     pub fn proceed(&mut self, at_ms: u64, epoch: Epoch) {
         let Some(pending) = self.pending.take() else { return };
         self.event(at_ms, pending.kind(), format!("{}: {}", pending.message, from(epoch)));
@@ -125,8 +125,8 @@ impl Job {
         let before = self.change(change);
         if let Some(revision) = revision {
             self.regions.clear();
-            self.cause.clear(); // of the other text
-            // One that was on trial itself is passed over.
+            self.cause.clear(); // the cause belonged to the previous revision
+            // Keep an existing rollback target: a revision that was itself on trial is skipped.
             self.before.get_or_insert_with(|| Box::new(before));
             self.settle(revision, Stage::Starting);
             // A plan without operators takes no checkpoint that could end the trial.
@@ -137,7 +137,7 @@ impl Job {
         }
     }
 
-    /// The text on trial has completed a checkpoint.
+    /// Confirms the revision on trial, which has completed a checkpoint.
     pub fn confirm(&mut self, at_ms: u64, epoch: Epoch) {
         if self.before.take().is_some() {
             let revision = self.revision;
@@ -147,7 +147,7 @@ impl Job {
         }
     }
 
-    /// From now on there is state that the operators of this text have written.
+    /// Removes the state transfers from the plan, now that this revision's operators have written their own state.
     pub fn end_inheritance(&mut self) {
         if let Ok(mut plan) = Plan::decode(&self.plan)
             && !plan.heirs.is_empty()
@@ -157,7 +157,7 @@ impl Job {
         }
     }
 
-    /// The text on trial has failed.
+    /// Rolls back to the previous revision after the revision on trial has failed.
     pub fn go_back(&mut self, at_ms: u64, cause: &str) {
         let Some(before) = self.before.take() else { return };
         let failed = self.revision;
@@ -165,7 +165,7 @@ impl Job {
         self.regions.clear();
         let now = format!("the job goes back to revision {}", self.revision);
         if self.pending.as_ref().is_some_and(|pending| pending.text().is_none()) {
-            self.give_up(at_ms, &now); // it was planned for the other text
+            self.give_up(at_ms, &now); // the pending change was planned for the failed revision
         }
         let from = from(self.newest().map_or(Epoch(0), |record| record.epoch));
         self.event(
@@ -176,7 +176,7 @@ impl Job {
         self.settle(failed, Stage::GivenUp(cause.into()));
     }
 
-    /// With the end of the job all of this ends.
+    /// Aborts any pending change and any trial when the job ends.
     pub fn end_changes(&mut self, at_ms: u64, reason: &str) {
         self.give_up(at_ms, reason);
         if self.before.take().is_some() {
@@ -190,7 +190,7 @@ impl Job {
         }
     }
 
-    /// Returns what was there.
+    /// Applies a change and returns the previous plan and revision.
     fn change(&mut self, to: Change) -> Change {
         let text = to.text.unwrap_or_else(|| self.text());
         let before = Text {

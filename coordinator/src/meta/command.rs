@@ -1,4 +1,4 @@
-//! The decisions that are replicated. Each carries all that its application needs, times included.
+//! The replicated decisions. Each carries everything needed to apply it, including timestamps.
 
 use super::access;
 use super::change::Text;
@@ -13,56 +13,56 @@ use std::collections::{BTreeMap, BTreeSet};
 #[serde(rename_all = "snake_case")]
 pub enum Command {
     Submit(Box<Submitted>),
-    /// Regions of a job are to run as placed, from `restore` (None: empty).
+    /// Deploys regions of a job with this placement, from checkpoint `restore` (None: with empty state).
     Deploy {
         job: JobId,
         at_ms: u64,
         regions: BTreeMap<u32, Deployed>,
         restore: Option<Epoch>,
     },
-    /// A state that the job has come to, with the reason in words.
+    /// The job has entered this state, for the given reason.
     State {
         job: JobId,
         at_ms: u64,
         state: JobState,
         reason: String,
     },
-    /// Something that people should know, in a job's events.
+    /// Adds an informational event to a job.
     Note {
         job: JobId,
         at_ms: u64,
         kind: String,
         message: String,
     },
-    /// Its checkpoints have been moved to this directory.
+    /// The job's checkpoints have been moved to this directory.
     Relocate {
         job: JobId,
         at_ms: u64,
         state: String,
     },
-    /// A region has failed and is to be deployed again.
+    /// Regions have failed and must be redeployed.
     Restart {
         job: JobId,
         at_ms: u64,
         regions: Vec<u32>,
         cause: String,
         delay_ms: u64,
-        /// Its text has not completed a checkpoint yet, and is given up for the one before.
+        /// Also roll back to the previous revision, because the current one has not completed a checkpoint yet.
         #[serde(default)]
         back: bool,
     },
-    /// Epochs up to this one may be given out.
+    /// Reserves the epochs up to `upto` for checkpoints.
     Reserve {
         job: JobId,
         upto: Epoch,
     },
-    /// The manifest is in the store: from now on this checkpoint is what a restart restores.
+    /// The checkpoint's manifest is in the store. From now on, a restart restores this checkpoint.
     Complete {
         job: JobId,
         at_ms: u64,
         checkpoint: CheckpointRecord,
     },
-    /// The versions of a job's models.
+    /// Changes the model versions assigned to a job.
     Assign {
         job: JobId,
         at_ms: u64,
@@ -73,7 +73,7 @@ pub enum Command {
         job: JobId,
         epochs: Vec<Epoch>,
     },
-    /// With the place of its savepoint, if it takes one: a job that is to stop with a savepoint never stops without.
+    /// Stops a job. Includes the savepoint's path, if any, so that the stop and its savepoint are recorded atomically.
     Stop {
         job: JobId,
         at_ms: u64,
@@ -85,7 +85,7 @@ pub enum Command {
         job: JobId,
         at_ms: u64,
     },
-    /// The plan at another parallelism, or that of another text, which runs after the next checkpoint.
+    /// A plan with a new parallelism or of a new revision, which takes effect after the next checkpoint.
     Rescale {
         job: JobId,
         at_ms: u64,
@@ -105,24 +105,24 @@ pub enum Command {
         regions: Vec<u32>,
         reason: String,
     },
-    /// A part from above stops at the next checkpoint, with these regions, and is held.
+    /// Pauses this site's part of a parent's job: these regions stop at the next checkpoint and keep their state.
     Hold {
         job: JobId,
         at_ms: u64,
         regions: Vec<u32>,
     },
-    /// One that is held goes on.
+    /// Resumes a part that was paused by `Hold`.
     Resume {
         job: JobId,
         at_ms: u64,
     },
-    /// The checkpoint that a rescale, a replacement or a move waited for is complete: its regions are to be deployed anew.
+    /// The checkpoint that a rescale, replacement or move waited for is complete, so its regions are redeployed.
     Proceed {
         job: JobId,
         at_ms: u64,
         epoch: Epoch,
     },
-    /// The checkpoint that they waited for has failed, or does not fit.
+    /// Aborts the pending change, because its checkpoint has failed or is incompatible.
     GiveUp {
         job: JobId,
         at_ms: u64,
@@ -134,7 +134,7 @@ pub enum Command {
         path: String,
         at_ms: u64,
     },
-    /// The checkpoint that the savepoint becomes a copy of.
+    /// Sets the checkpoint that a savepoint is copied from.
     SavepointEpoch {
         id: String,
         epoch: Epoch,
@@ -158,23 +158,23 @@ pub enum Command {
         cordoned: bool,
     },
     Access(Box<access::Change>),
-    /// Orders get terms above this one: workers remember it, and the log, which was restored from a backup, does not.
+    /// Raises the term sent to workers past this one, which workers remember but a log restored from a backup does not.
     TermsAbove(u64),
-    /// In logs of older versions: the tiers below this coordinator's in which it has workers.
+    /// Only in logs of older versions: the lower tiers in which this coordinator has workers.
     WorkerTiers(BTreeSet<Tier>),
-    /// A site as it is now.
+    /// Stores the current record of a site.
     Site {
         name: String,
         site: Site,
     },
-    /// It will not come back.
+    /// Deletes a site that will not reconnect.
     DeleteSite {
         name: String,
         at_ms: u64,
     },
 }
 
-/// A job as it was submitted, planned and checked.
+/// A submitted job, after planning and validation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Submitted {
     pub job: JobId,
@@ -182,16 +182,16 @@ pub struct Submitted {
     pub name: String,
     pub sql: String,
     pub vars: BTreeMap<String, String>,
-    /// What the submitter's inference runtime said of each model file, as `plan.v1.Model`, hexadecimal.
+    /// The submitter's metadata of each model file, as a hex-encoded `plan.v1.Model`.
     pub models: BTreeMap<String, String>,
     pub parallelism: Option<u32>,
     #[serde(with = "hex")]
     pub plan: Vec<u8>,
-    /// Where its checkpoints go: a directory or URL.
+    /// The directory or URL for the job's checkpoints.
     pub state: String,
-    /// The savepoint or checkpoint that it starts from, copied into the job's root under this epoch.
+    /// The savepoint or checkpoint that the job starts from, which was copied into the job's root under this epoch.
     pub restore: Option<(String, CheckpointRecord)>,
-    /// None: it is not divided among tiers.
+    /// How the job is split across tiers. None if it is not split.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<Part>,
 }

@@ -1,4 +1,4 @@
-//! Bytes inside JSON: two digits each.
+//! Hex encoding of bytes in JSON, two digits per byte.
 
 use serde::{Deserialize, Deserializer, Serializer, de::Error};
 use std::fmt::Write;

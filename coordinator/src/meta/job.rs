@@ -1,4 +1,4 @@
-//! One job, as it is remembered.
+//! The replicated record of one job.
 
 use super::change::{Change, Replacement};
 use super::{Part, Parts, Scoring, hex};
@@ -8,7 +8,7 @@ use ef_proto::wire::generated::control::Losses;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Events kept of each job.
+/// Number of events retained per job.
 pub const EVENTS_MAX: usize = 200;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -21,71 +21,71 @@ pub struct Job {
     pub parallelism: Option<u32>,
     #[serde(default)]
     pub overrides: BTreeMap<OperatorId, u32>,
-    /// As `Plan::encode` writes it.
+    /// The plan, encoded by `Plan::encode`.
     #[serde(with = "hex")]
     pub plan: Vec<u8>,
-    /// Where its checkpoints go: a directory or URL.
+    /// The directory or URL for the job's checkpoints.
     pub state_root: String,
     pub state: JobState,
-    /// Why it is in this state, in words.
+    /// A human-readable reason for the current state.
     pub reason: String,
     pub submitted_at_ms: u64,
     pub since_ms: u64,
-    /// By region. A region that is not here is not deployed.
+    /// The placement of each deployed region, by region number.
     pub regions: BTreeMap<u32, Deployed>,
-    /// The last one given out.
+    /// The last incarnation that was assigned.
     pub incarnation: Incarnation,
-    /// Epochs up to this one may have been given out.
+    /// Epochs up to this one may have been used.
     pub reserved: Epoch,
-    /// Completed and retained, ascending.
+    /// The retained completed checkpoints, in ascending order.
     pub checkpoints: Vec<CheckpointRecord>,
     pub completed: u64,
     pub restarts: u32,
-    /// Of the first failure since the job last ran well.
+    /// The cause of the first failure since the job last ran normally.
     #[serde(default)]
     pub cause: String,
     #[serde(default)]
     pub stopping: Option<Stopping>,
     #[serde(default)]
     pub pending: Option<Pending>,
-    /// Number of its text among those that it was given.
+    /// The current revision number of the job's SQL.
     #[serde(default = "first")]
     pub revision: u32,
-    /// The last that was to take the place of another.
+    /// The status of the latest replacement of the job's SQL.
     #[serde(default)]
     pub replacement: Option<Replacement>,
-    /// What the job goes back to if it fails before its text has completed a checkpoint.
+    /// The plan and revision to roll back to if the job fails before its new revision completes a checkpoint.
     #[serde(default)]
     pub before: Option<Box<Change>>,
     #[serde(default)]
     pub restored_from: String,
-    /// None: it is not divided among tiers.
+    /// How the job is split across tiers. None if it is not split.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<Part>,
     #[serde(default, skip_serializing_if = "Parts::follow")]
     pub parts: Parts,
-    /// Rows that reached no result at sites which were deleted since.
+    /// The rows lost at sites that have since been deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deleted_losses: Option<Losses>,
-    /// It was cancelled without a savepoint: nobody goes on with what workers keep for it.
+    /// The job was cancelled without a savepoint, so the data that workers store for it will never be used.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub abandoned: bool,
     #[serde(default, skip_serializing_if = "Scoring::is_unused")]
     pub scoring: Scoring,
     pub events: VecDeque<JobEvent>,
-    /// Number of the last event.
+    /// The sequence number of the last event.
     pub sequence: u64,
 }
 
-/// A region as it was placed.
+/// The placement of a deployed region on workers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deployed {
     pub incarnation: Incarnation,
-    /// Each subtask of each task's root, with its worker.
+    /// The worker of each subtask, keyed by the subtask of the task's head operator.
     #[serde(with = "placed")]
     pub tasks: BTreeMap<SubtaskId, WorkerId>,
     pub slots: BTreeMap<WorkerId, u32>,
-    /// The checkpoint that it was started from.
+    /// The checkpoint that the region was started from.
     pub restore: Option<Epoch>,
 }
 
@@ -95,7 +95,7 @@ pub struct CheckpointRecord {
     pub cause: String,
     pub triggered_at_ms: u64,
     pub completed_at_ms: u64,
-    /// That it refers to, and what of that was new.
+    /// The total size of the files that the checkpoint refers to. `new_bytes` is the newly uploaded part.
     pub bytes: u64,
     pub new_bytes: u64,
     /// The generation of models that the checkpoint's barrier carried.
@@ -106,22 +106,22 @@ pub struct CheckpointRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stopping {
     pub drain: bool,
-    /// The savepoint that its last checkpoint becomes.
+    /// The savepoint that is copied from the job's last checkpoint.
     pub savepoint: Option<String>,
-    /// Sites that go away before they have sent what they have read are waited for.
+    /// Wait for sites that go offline before they have sent all the rows that they have read.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub waits: bool,
-    /// No site is waited for, nor connected ones.
+    /// Do not wait for any site, not even connected ones.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub alone: bool,
 }
 
-/// What is to happen after the next checkpoint.
+/// A job change that takes effect after the next checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pending {
-    /// These regions are deployed anew.
+    /// The regions to redeploy.
     pub regions: Vec<u32>,
-    /// With this plan, and perhaps another text.
+    /// The new plan, possibly with a new revision. None if the regions keep their plan.
     pub rescale: Option<Change>,
     pub message: String,
 }
@@ -148,7 +148,7 @@ impl Job {
         self.checkpoints.last()
     }
 
-    /// Workers may have state of it.
+    /// Whether workers may have state of this job.
     pub fn has_run(&self) -> bool {
         self.completed > 0 || !self.checkpoints.is_empty() || !self.regions.is_empty()
     }
@@ -163,7 +163,7 @@ impl Job {
     }
 }
 
-/// Subtasks as keys of a JSON object: `00000000000000ab/3`.
+/// Serializes subtask ids as JSON object keys, such as `00000000000000ab/3`.
 mod placed {
     use super::*;
     use serde::{Deserializer, Serializer, de::Error};

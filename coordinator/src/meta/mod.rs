@@ -1,8 +1,8 @@
-//! What the cluster must not forget: jobs, where they run, their completed checkpoints, savepoints, cordoned workers, sites.
+//! The cluster's durable state: jobs, their placement and completed checkpoints, savepoints, cordoned workers, and sites.
 //!
-//! Changed by [`Command`]s alone, which are replicated first: `apply` only records what was decided before, so a replay
-//! gives the same state. No clock, no chance, no I/O. Stored as JSON, which can be read at 3 a.m. with any tool; a new
-//! field has a default.
+//! It is changed only by [`Command`]s, which are replicated first. `apply` merely records earlier decisions, so a
+//! replay gives the same state. No clock, no randomness, no I/O. It is stored as JSON, so that any tool can read it
+//! during an incident; every new field needs a default.
 
 pub mod access;
 mod apply;
@@ -28,7 +28,7 @@ use ef_proto::place::Tier;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Jobs that have ended are forgotten beyond this number, the oldest first; their checkpoints stay.
+/// Number of ended jobs that are retained. Older ones are forgotten, but their checkpoints stay.
 pub const ENDED_MAX: usize = 200;
 const ENDED_PREVIEWS_MAX: usize = 8;
 
@@ -36,27 +36,27 @@ const ENDED_PREVIEWS_MAX: usize = 8;
 pub struct Meta {
     pub jobs: BTreeMap<JobId, Job>,
     pub savepoints: BTreeMap<String, Savepoint>,
-    /// Workers that take no new work.
+    /// Workers that accept no new tasks.
     #[serde(default)]
     pub cordoned: BTreeSet<WorkerId>,
-    /// Coordinators below this one, by name.
+    /// The child coordinators, by site name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sites: BTreeMap<String, Site>,
-    /// Names of sites that people have deleted, and that have not dialled since: nothing waits for them.
+    /// Sites that users have deleted and that have not reconnected since. No job waits for them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub deleted_sites: BTreeSet<String>,
-    /// Older versions kept sites out of the tiers in which this cluster has workers. Nothing reads it any more.
+    /// Unused. Older versions kept sites out of the tiers in which this cluster has workers.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub worker_tiers: BTreeSet<Tier>,
-    /// Divided jobs that have ended long ago, by their ids at the top.
+    /// The root ids of multi-tier jobs that ended long ago and were removed from `jobs`.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub forgotten: VecDeque<JobId>,
-    /// What the term of an order is above that of the log.
+    /// The offset added to the log's term in commands to workers.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub terms_above: u64,
     #[serde(default, skip_serializing_if = "access::Access::is_empty")]
     pub access: access::Access,
-    /// The end of the record of who changed what.
+    /// The head of the audit log's hash chain.
     #[serde(default)]
     pub audit: crate::audit::Head,
 }
@@ -70,18 +70,18 @@ pub struct Savepoint {
     pub id: String,
     pub job: JobId,
     pub job_name: String,
-    /// Its own directory or URL.
+    /// The savepoint's directory or URL.
     pub path: String,
     pub state: SavepointState,
     pub created_at_ms: u64,
     #[serde(default)]
     pub completed_at_ms: u64,
-    /// The checkpoint that it is a copy of, once one is found.
+    /// The checkpoint that the savepoint is copied from, once that has completed.
     #[serde(default)]
     pub epoch: Option<Epoch>,
     #[serde(default)]
     pub bytes: u64,
-    /// Why it failed.
+    /// Why the savepoint failed.
     #[serde(default)]
     pub reason: String,
 }
@@ -113,18 +113,18 @@ impl Meta {
 
     pub fn decode(bytes: &[u8]) -> Result<Meta, Error> {
         serde_json::from_slice(bytes)
-            .map_err(|e| Error::corrupt(format!("the coordinator's state does not read back: {e}")))
+            .map_err(|e| Error::corrupt(format!("the coordinator's state cannot be decoded: {e}")))
     }
 
-    /// Checkpoints of a job that must stay: those retained, and those that a savepoint is being copied from.
+    /// A job's checkpoints that must not be deleted: the retained ones, and those that a savepoint is being copied from.
     pub fn kept(&self, job: &JobId) -> BTreeSet<Epoch> {
-        // No job goes on from a preview.
+        // An ended preview retains nothing, because no job resumes from it.
         let of = self.jobs.get(job).filter(|job| !(job.id.is_preview() && job.state.has_ended()));
         let retained = of.into_iter().flat_map(|job| &job.checkpoints).map(|record| record.epoch);
         retained.chain(self.copied_from(job)).collect()
     }
 
-    /// Whether a job may go on from where this one ended: from a savepoint of it, or from the one that it had started from.
+    /// Whether another job can resume where this one ended: from its savepoint, or from the savepoint that it started from.
     pub fn is_saved(&self, job: &JobId) -> bool {
         let is_unused = |job: &Job| job.completed == 0 && !job.restored_from.is_empty();
         self.has_savepoint(job) || self.jobs.get(job).is_some_and(is_unused)

@@ -1,4 +1,4 @@
-//! The versions of models that a job scores with, and those that it is to switch to.
+//! The model versions that a job currently uses, and those that it will switch to.
 
 use super::Job;
 use ef_proto::ids::Epoch;
@@ -7,23 +7,23 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scoring {
-    /// The assignment that scores the rows after the newest checkpoint.
+    /// The model versions used for the rows after the latest checkpoint.
     pub current: Assignment,
-    /// The checkpoint after which `current` holds. 0: from the start of the job's text.
+    /// The checkpoint after which `current` applies. 0 means since the start of the job's revision.
     pub since: Epoch,
-    /// Workers load it, and a barrier may carry it. It becomes `current` with the checkpoint of that barrier.
+    /// The versions that workers are loading and that a barrier may carry. They become `current` with that barrier's checkpoint.
     pub next: Option<Assignment>,
-    /// The last one given out.
+    /// The last generation that was assigned.
     pub generation: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Assigned {
-    /// Before the first deployment of a text with other references.
+    /// Sets the initial versions, before the first deployment of a revision with different model references.
     Start(Assignment),
     Next(Assignment),
-    /// No barrier has carried `next`, and none will. The text is the reason.
+    /// Abandons `next`, which no barrier has carried or will carry. The string is the reason.
     Drop(String),
 }
 
@@ -53,7 +53,7 @@ impl Job {
         message.into_iter().for_each(|message| self.event(at_ms, "MODEL", message));
     }
 
-    /// A checkpoint is complete whose barrier has carried this generation.
+    /// Makes `next` current when a checkpoint completes whose barrier carried its generation.
     pub(super) fn switch(&mut self, at_ms: u64, epoch: Epoch, generation: u32) {
         let Some(next) = self.scoring.next.take_if(|next| next.generation == generation) else { return };
         self.event(at_ms, "MODEL", format!("generation {generation} after checkpoint {epoch}: {next}"));

@@ -1,4 +1,4 @@
-//! Replay, JSON round trip, and what late commands may not do.
+//! Tests of replay, JSON round trips, and commands that arrive too late.
 
 use super::*;
 use ef_proto::ids::Incarnation;
@@ -52,7 +52,7 @@ fn applied(commands: &[Command]) -> Meta {
 }
 
 #[test]
-fn checkpoint_that_completes_behind_the_end_of_its_job_is_none() {
+fn checkpoint_completed_after_the_end_of_its_job_is_ignored() {
     let cancel = Command::Cancel { job: JobId("a".into()), at_ms: 5 };
     let meta = applied(&[submitted("a"), complete("a", 1), cancel, complete("a", 2)]);
     assert_eq!(meta.kept(&JobId("a".into())), [Epoch(1)].into(), "its objects may be swept already");
@@ -77,7 +77,7 @@ fn state_and_commands_read_back_from_json() {
 }
 
 #[test]
-fn what_was_written_before_texts_could_be_replaced_reads_back() {
+fn state_written_before_revisions_existed_is_readable() {
     let meta = applied(&[submitted("a"), deploy("a", 1)]);
     let mut json: serde_json::Value = serde_json::from_slice(&meta.encode()).expect("JSON");
     let job = json["jobs"]["a"].as_object_mut().expect("a job");
@@ -92,7 +92,7 @@ fn what_was_written_before_texts_could_be_replaced_reads_back() {
 }
 
 #[test]
-fn snapshot_and_tail_give_what_the_whole_log_gives() {
+fn snapshot_plus_tail_equals_full_replay() {
     let commands = [submitted("a"), deploy("a", 1), submitted("b"), complete("a", 1), deploy("b", 1), complete("a", 2)];
     let whole = applied(&commands);
     for cut in 0..=commands.len() {
@@ -145,7 +145,7 @@ fn a_checkpoint_that_a_savepoint_is_copied_from_is_kept_until_the_copy_is_there(
 }
 
 #[test]
-fn what_failed_before_is_forgotten_when_a_job_runs_again_or_ends_well() {
+fn failure_cause_is_cleared_when_a_job_runs_again_or_finishes() {
     let job = || JobId("a".into());
     let restart = Command::Restart {
         job: job(),
@@ -165,7 +165,7 @@ fn what_failed_before_is_forgotten_when_a_job_runs_again_or_ends_well() {
 }
 
 #[test]
-fn checkpoints_that_were_moved_take_the_savepoints_below_them_along() {
+fn moved_checkpoints_update_the_paths_of_nested_savepoints() {
     let job = JobId("a".into());
     let mut meta = applied(&[submitted("a")]);
     let old = meta.jobs[&job].state_root.clone();
@@ -180,7 +180,7 @@ fn checkpoints_that_were_moved_take_the_savepoints_below_them_along() {
 }
 
 #[test]
-fn what_keeps_a_job_from_starting_again_takes_the_place_of_the_failure_before() {
+fn restart_blocker_replaces_the_earlier_failure_cause() {
     let job = JobId("a".into());
     let restart = Command::Restart {
         job: job.clone(),

@@ -1,5 +1,6 @@
-//! A site's task that keeps its mirror: it reports the models that it needs, and stores what the parent sends. A change reaches
-//! the mirror's log only after the files that it names, so the mirror is whole at any moment.
+//! A site's task that maintains its mirror of the parent's model registry: it reports the models that it needs, and
+//! stores what the parent sends. A change is appended to the mirror's log only after the files that it names, so the
+//! mirror is always consistent.
 
 use super::{Models, Origin, Upward};
 use crate::uplink::Above;
@@ -17,20 +18,20 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-/// The pause after a stream that has failed while the link stays.
+/// Delay before retrying a failed stream while the connection is still up.
 const AGAIN: Duration = Duration::from_secs(2);
 
-/// Outside of a rollout, a report that has only new counts waits this long: the link may be paid for by the byte.
+/// Outside a rollout, a report that has only new counts is delayed by this long, because the link may be metered.
 const COUNTS: Duration = Duration::from_secs(10);
 
-/// Versions and entries that the mirror keeps of each model, besides those that are needed.
+/// Number of versions and log entries that the mirror retains per model, in addition to those in use.
 const KEPT: usize = 3;
 
 struct Mirror {
     models: Models,
-    /// The sha256 and the first bytes of a file whose download was cut.
+    /// The SHA-256 and the bytes received so far of an interrupted download.
     begun: (String, Vec<u8>),
-    /// By model: the versions that the last change needs.
+    /// For each model, the versions that its latest change needs.
     needed: BTreeMap<String, BTreeSet<u32>>,
 }
 
@@ -50,7 +51,7 @@ pub(super) async fn run(models: Models, mut up: watch::Receiver<Option<Above>>) 
             let Err(error) = mirror.follow(SiteModelsClient::new(channel)).await;
             sleep(AGAIN).await;
             if std::mem::replace(&mut told, error.message) != told {
-                tracing::warn!("no models come from the parent: {told}; jobs keep their versions");
+                tracing::warn!("no models arrive from the parent: {told}; jobs keep their versions");
             }
         };
         tokio::select! {
@@ -64,7 +65,7 @@ fn failed(status: tonic::Status) -> Error {
     Error::from_status(&status)
 }
 
-/// Sends the report, and again after each change.
+/// Sends the site's model report, and resends it after each change.
 async fn report(models: &Models, reports: mpsc::Sender<ModelReport>) {
     let site = models.0.settings.parent.as_ref().map(|(place, _)| place.site.clone()).unwrap_or_default();
     let mut upward = models.0.upward.subscribe();
@@ -128,14 +129,14 @@ impl Mirror {
         self.needed.insert(model, needed);
         let in_use = self.models.0.upward.borrow().in_use.clone();
         let is_needed = |model: &str, number: u32| {
-            // What the parent has not sent since the start may be needed.
+            // Keep all versions of a model that the parent has not sent since startup: they may be needed.
             let is_named = self.needed.get(model).is_none_or(|needed| needed.contains(&number));
             is_named || in_use.contains(&(model.into(), number))
         };
         registry.prune(KEPT, is_needed).await
     }
 
-    /// Goes on where an earlier download of the file was cut.
+    /// Downloads a model file, resuming an interrupted download.
     async fn fetch(
         &mut self,
         version: &ModelVersion,
@@ -149,7 +150,7 @@ impl Mirror {
         while let Some(part) = parts.message().await.map_err(failed)? {
             self.begun.1.extend(part.data);
             if self.begun.1.len() as u64 > version.bytes.min(FILE_BYTES_MAX) {
-                break; // its sha256 refuses it
+                break; // the file is too long and will fail its SHA-256 check
             }
         }
         Ok(std::mem::take(&mut self.begun).1)

@@ -1,7 +1,8 @@
-//! The service of models. It stands between the registry and the leader: it tells the leader which versions each job is to score
-//! with, adds up what jobs and sites count, and steps the rollouts. It keeps nothing that must outlive the process.
+//! The model service, between the registry and the leader. It tells the leader which versions each job should use, sums
+//! the counts of jobs and sites, and advances rollouts. It has no durable state.
 //!
-//! Jobs from above use a mirror of the parent's registry on the site's own disk, so that they go on without the link.
+//! Jobs from the parent use a mirror of the parent's registry on the site's own disk, so they keep running while the
+//! site is offline.
 
 mod mirror;
 mod steward;
@@ -20,7 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-/// The registry that a model is in.
+/// Which registry a model is in: this coordinator's own, or the mirror of the parent's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Origin {
     Own,
@@ -28,41 +29,41 @@ enum Origin {
 }
 
 pub struct Settings {
-    /// The directory or URL of the registry, and how it is reached.
+    /// The directory or URL of the registry. `options` configures access to it.
     pub registry: String,
     pub options: Options,
-    /// The time of day.
+    /// The wall clock.
     pub clock: Clock,
-    /// This site, and the way to its parent while that answers. None: there is no parent.
+    /// This site's identity, and its connection to the parent while that is up. None if there is no parent.
     pub parent: Option<(Place, watch::Receiver<Option<Above>>)>,
 }
 
-/// What the service has found at its last look.
+/// The use of models by jobs and sites, as of the model service's last reconciliation.
 #[derive(Clone, Debug, Default)]
 pub struct View {
     pub uses: Vec<ModelUse>,
-    /// Sums over all jobs and sites.
+    /// The rollout guards' counts, summed over all jobs and sites.
     pub tallies: Vec<Tally>,
-    /// By model: what its rollout waits for.
+    /// For each model, what its rollout is waiting for.
     pub waits: BTreeMap<String, String>,
 }
 
-/// The last report of a site below.
+/// The last model report of a child site.
 struct Below {
     report: ModelReport,
-    /// Tells a site's streams apart.
+    /// Distinguishes the successive streams of a site.
     stream: u64,
-    /// None: it is connected.
+    /// When the site went offline. None while it is connected.
     away_since_ms: Option<u64>,
 }
 
-/// What a site needs of its parent.
+/// A site's model report for its parent, with the state needed to send and serve it.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Upward {
     report: ModelReport,
-    /// A rollout is under way, so counts are urgent.
+    /// A rollout is in progress, so new counts are sent immediately.
     is_rolled_out: bool,
-    /// The versions that jobs here have or load, by model.
+    /// The versions that local jobs use or are loading, as (model, version) pairs.
     in_use: BTreeSet<(String, u32)>,
 }
 
@@ -71,13 +72,13 @@ pub struct Models(Arc<Shared>);
 
 struct Shared {
     settings: Settings,
-    /// Opened at their first use: a coordinator without models never asks the store for them.
+    /// Opened lazily, so that a coordinator without models never accesses the store for them.
     registries: [OnceLock<Registry>; 2],
-    /// Wakes the steward before its time.
+    /// Wakes the reconciler early.
     nudge: Notify,
     below: Mutex<BTreeMap<String, Below>>,
     view: Mutex<Arc<View>>,
-    /// The models that sites below have asked for.
+    /// The models that child sites have requested.
     offers: watch::Sender<BTreeMap<String, Arc<MirroredModel>>>,
     upward: watch::Sender<Upward>,
 }
@@ -87,7 +88,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Settings {
-    /// The settings of a coordinator, which takes the store's endpoint and keys from its environment.
+    /// The settings for a coordinator. The store's endpoint and credentials come from the environment.
     pub fn of(registry: String, clock: Clock, parent: Option<(&Parent, &watch::Receiver<Option<Above>>)>) -> Settings {
         let place = |parent: &Parent| Place { site: parent.site.clone(), labels: parent.labels.clone() };
         Settings {
@@ -100,7 +101,7 @@ impl Settings {
 }
 
 impl Models {
-    /// The service runs until the tasks are dropped.
+    /// Starts the model service. It runs until the returned tasks are dropped.
     pub fn start(settings: Settings, leader: Handle) -> (Models, JoinSet<()>) {
         let (registries, nudge, below, view, offers, upward) = Default::default();
         let models = Models(Arc::new(Shared { settings, registries, nudge, below, view, offers, upward }));
@@ -131,7 +132,7 @@ impl Models {
         self.open(Origin::Own)
     }
 
-    /// The mirror of a site.
+    /// The mirror of the parent's registry. None if there is no parent.
     pub fn mirror(&self) -> Result<Option<&Registry>, Error> {
         self.0.settings.parent.as_ref().map(|_| self.open(Origin::Mirror)).transpose()
     }
@@ -140,7 +141,7 @@ impl Models {
         (self.0.settings.clock)()
     }
 
-    /// The registry has changed.
+    /// Wakes the reconciler after the registry has changed.
     pub fn nudge(&self) {
         self.0.nudge.notify_one();
     }
@@ -153,13 +154,13 @@ impl Models {
         self.0.offers.subscribe()
     }
 
-    /// Takes the report of a site below.
+    /// Stores the model report of a child site.
     pub fn hear(&self, report: ModelReport, stream: u64) {
         lock(&self.0.below).insert(report.site.clone(), Below { report, stream, away_since_ms: None });
         self.nudge();
     }
 
-    /// A site's stream has ended. Its counts stay.
+    /// Marks a site as offline when its stream ends. Its counts are retained.
     pub fn lose(&self, site: &str, stream: u64) {
         if let Some(below) = lock(&self.0.below).get_mut(site).filter(|below| below.stream == stream) {
             below.away_since_ms = Some(self.now_ms());

@@ -1,4 +1,5 @@
-//! The task that looks at the registry, the leader's jobs and the sites' reports, whenever one of them may have changed.
+//! The model reconciler: the task that examines the registry, the leader's jobs and the sites' reports whenever one of
+//! them may have changed.
 
 use super::{Models, Origin, Upward, View, lock, uses};
 use crate::leader::{Desired, Handle, ModelJob, Request, Response};
@@ -14,40 +15,40 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Between two looks at a registry that others may change: learners, and `efctl model --registry`. An object store is paid for by
-/// the request.
+/// Polling intervals for a registry that others (learners, `efctl model --registry`) may change. An object store is
+/// polled less often because it charges per request.
 const LOCAL: Duration = Duration::from_millis(250);
 const REMOTE: Duration = Duration::from_secs(2);
 
-/// The least time between two looks for each site that reports: a look adds up the reports of all.
+/// Minimum pause between two passes, per reporting site, because each pass sums the reports of all sites.
 const PAUSE_FOR_SITE: Duration = Duration::from_micros(500);
 
-/// The counts of a site that is away for longer are forgotten.
+/// The counts of a site that is offline for longer than this are dropped.
 const AWAY_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
 
-/// The author of the entries that guards make.
+/// The author name of registry log entries created by rollout guards.
 const GUARDS: &str = "the guards";
 
 type Key = (Origin, String);
 
-/// One model in one registry.
+/// The cached state of one model in one registry.
 #[derive(Default)]
 struct Known {
-    /// The last entry of its log.
+    /// The last entry of the model's log.
     change: ModelChange,
-    /// The versions that were needed since that entry.
+    /// The versions that have been fetched since that entry.
     versions: BTreeMap<u32, ModelVersion>,
-    /// Why the log could not be read at the last look.
+    /// The error from the last attempt to read the model's log.
     trouble: Option<String>,
 }
 
-/// Everything that uses one model.
+/// The jobs and sites that use one model.
 #[derive(Default)]
 struct Users {
     uses: Vec<ModelUse>,
     tallies: Vec<Tally>,
     references: BTreeSet<Reference>,
-    /// The references of sites below.
+    /// The references from child sites.
     below: BTreeSet<Reference>,
 }
 
@@ -67,7 +68,7 @@ pub(super) async fn run(models: Models, leader: Handle) {
             biased;
             answer = &mut watching => match answer {
                 Ok(Response::ModelJobs(found)) => (jobs, watching) = (found, watch(false)),
-                // The leader does not lead yet.
+                // This process is not the leader yet; retry shortly.
                 _ => {
                     sleep(Duration::from_millis(20)).await;
                     watching = watch(true);
@@ -78,7 +79,7 @@ pub(super) async fn run(models: Models, leader: Handle) {
             () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
         }
         for (job, desired) in steward.look(&mut jobs).await {
-            // An error is that the leader has ended.
+            // An error means that the leader has stopped.
             let _ = leader.call(Request::DesireModels { job, desired }).await;
         }
         let sites = lock(&models.0.below).len();
@@ -97,7 +98,7 @@ fn state(change: &ModelChange) -> ModelState {
 }
 
 impl Steward {
-    /// Returns the jobs for which other versions are desired now.
+    /// Runs one reconciliation pass. Returns the jobs whose desired versions have changed.
     async fn look(&mut self, jobs: &mut [ModelJob]) -> Vec<(ef_proto::ids::JobId, Desired)> {
         let (mut read, mut changed) = (BTreeSet::new(), Vec::new());
         for job in jobs.iter_mut() {
@@ -143,7 +144,7 @@ impl Steward {
         changed
     }
 
-    /// Reads the end of a model's log, once in a look.
+    /// Reads the latest entry of a model's log, at most once per pass.
     async fn read(&mut self, key: &Key, read: &mut BTreeSet<Key>) {
         if !read.insert(key.clone()) {
             return;
@@ -173,7 +174,7 @@ impl Steward {
         self.models.0.settings.parent.as_ref().is_some_and(|(_, up)| up.borrow().is_some())
     }
 
-    /// The versions that a reference means here, or why it has none. None: the parent is about to say.
+    /// Resolves a reference to its versions, or to the reason why it has none. None while the parent's answer is pending.
     async fn resolve(&mut self, key: &Key, reference: &Reference) -> Option<Result<Served, String>> {
         let (known, model, is_mirror) = (self.known.get(key)?, &reference.model, key.0 == Origin::Mirror);
         match (known.change.number, &known.trouble) {
@@ -209,7 +210,8 @@ impl Steward {
         Some(Ok(Served { reference: reference.to_string(), champion, candidate, share, rollout }))
     }
 
-    /// The jobs here and at sites, by their models. Sites get a model of this coordinator's own registry before one from above.
+    /// Groups the local jobs and the jobs at sites by model. For sites, a model in this coordinator's own registry
+    /// takes precedence over the parent's.
     async fn users(&mut self, jobs: &[ModelJob], read: &mut BTreeSet<Key>) -> BTreeMap<Key, Users> {
         let mut all: BTreeMap<Key, Users> = BTreeMap::new();
         for job in jobs {
@@ -252,7 +254,8 @@ impl Steward {
         all
     }
 
-    /// Steps the model's rollout, and returns what it waits for. A site decides only while its parent cannot, and only to stop.
+    /// Advances the model's rollout and returns what it is waiting for. A site decides only while its parent is
+    /// unreachable, and can only stop the rollout.
     async fn judge(&self, key: &Key, evidence: Evidence<'_>) -> Result<Option<String>, Error> {
         let ((origin, model), change, at_ms) = (key, &self.known[key].change, self.models.now_ms());
         let step = |next: Next| match origin {
@@ -273,7 +276,8 @@ impl Steward {
         Ok(None)
     }
 
-    /// What sites with these references get. None: none has asked, or this site has not got the model itself.
+    /// The model data to send to sites with these references. None if no site has asked, or this site does not have the
+    /// model yet.
     async fn offer(&mut self, key: &Key, references: &BTreeSet<Reference>) -> Option<MirroredModel> {
         let Known { change, trouble, .. } = self.known.get(key).filter(|_| !references.is_empty())?;
         if change.number == 0 && (key.0 == Origin::Mirror || trouble.is_some()) {
@@ -283,7 +287,7 @@ impl Steward {
         let numbers: BTreeSet<u32> =
             references.iter().flat_map(|it| Serving::of(it, &state, None).versions()).collect();
         for number in numbers {
-            // The site waits for a version that is missing, and says so.
+            // Skip a missing version: the site waits for it and reports that.
             versions.extend(self.version(key, number).await.ok());
         }
         Some(MirroredModel { model: key.1.clone(), change: Some(change), versions })
@@ -305,11 +309,11 @@ impl Steward {
     }
 }
 
-/// A site's own end of a rollout.
+/// Rolls back a rollout at this site, based on its own counts.
 fn withdrawal(mut next: Next, evidence: Evidence<'_>) -> Option<Step> {
     let under_way = next.state.rollout.clone().filter(|rollout| rollout.id != next.state.withdrawn)?;
     let why = rollout::harm(&under_way, champion(&next.state)?, evidence)?;
     next.state.withdrawn = under_way.id;
-    let message = format!("version {} is taken back at this site: {why}", under_way.candidate);
+    let message = format!("version {} is rolled back at this site: {why}", under_way.candidate);
     Some(Step::Append(Box::new(next.entry("ROLLBACK", message))))
 }

@@ -1,4 +1,4 @@
-//! How jobs use their models, as people and rollouts are told. Pure.
+//! Describes how jobs use their models, for users and for rollouts. No I/O.
 
 use crate::leader::ModelJob;
 use ef_proto::model::{Pinned, Reference};
@@ -32,7 +32,7 @@ pub fn of_job(job: &ModelJob, reference: &Reference, scores: bool) -> ModelUse {
     }
 }
 
-/// The uses of a site's report, with the site's name where they have none.
+/// The model uses in a site's report, with the site's name filled in where it is missing.
 pub fn of_site(report: &ModelReport, is_away: bool) -> impl Iterator<Item = ModelUse> {
     report.uses.iter().cloned().map(move |used| ModelUse {
         site: if used.site.is_empty() { report.site.clone() } else { used.site },

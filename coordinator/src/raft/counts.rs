@@ -1,21 +1,21 @@
-//! How often the log was written: for metrics, and for the tests that hold us to one synced write per round.
+//! Write statistics of the log, for metrics and for the tests that enforce one synced write per round.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Since the start of the node.
+/// A snapshot of the Raft log's write statistics since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Rounds of raft-rs: each is at most one synced write.
+    /// Number of raft-rs `Ready` rounds. Each causes at most one synced write.
     pub readies: u64,
-    /// Writes that waited for the disk, those of `compact` included.
+    /// Number of synced writes, including those of `compact`.
     pub synced_writes: u64,
-    /// The time that they took.
+    /// Total time of the synced writes, in microseconds.
     pub sync_us: u64,
-    /// Writes that did not: the commit index alone.
+    /// Number of unsynced writes, which store only the commit index.
     pub commit_writes: u64,
 }
 
-/// Counted by the node's thread, read by others.
+/// Write counters that the node's thread updates and other threads read.
 #[derive(Debug, Default)]
 pub struct Counters {
     readies: AtomicU64,
@@ -33,7 +33,7 @@ impl Counters {
     pub fn write<T>(&self, sync: bool, write: impl FnOnce() -> T) -> T {
         let counter = if sync { &self.synced_writes } else { &self.commit_writes };
         counter.fetch_add(1, Ordering::Relaxed);
-        #[expect(clippy::disallowed_methods, reason = "only people see this time; no rule depends on it")]
+        #[expect(clippy::disallowed_methods, reason = "this time is only a metric; no decision depends on it")]
         let start = std::time::Instant::now();
         let written = write();
         self.sync_us.fetch_add(if sync { start.elapsed().as_micros() as u64 } else { 0 }, Ordering::Relaxed);

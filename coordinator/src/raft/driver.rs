@@ -1,19 +1,19 @@
-//! The loop around raft-rs: gives it proposals and ticks, and does what it says in the order that makes it safe.
+//! The loop around raft-rs: feeds it proposals and ticks, and handles its output in the order that safety requires.
 //!
-//! Of each `Ready`, in this order:
-//!   1. messages of a leader are sent: followers may write while we do;
+//! Each `Ready` is handled in this order:
+//!   1. a leader's messages are sent, so followers can write in parallel with us;
 //!   2. a snapshot from the leader, new entries and the hard state (term, vote, commit index) are written in ONE batch
-//!      and synced: before that nobody may learn of the entries or of the vote;
-//!   3. the snapshot, then the committed entries are put out: committed means on the disks of a majority;
-//!   4. messages of a follower or candidate are sent, as they speak of what is now on disk;
-//!   5. `advance` tells raft all this. It answers with what that committed: the commit index is written (not synced:
-//!      a commit index that is lost is found again from the entries, which are not), then messages, then entries as
-//!      above.
+//!      and synced; no other node may learn of the entries or of the vote before that;
+//!   3. the snapshot and then the committed entries are delivered; committed means on the disks of a majority;
+//!   4. a follower's or candidate's messages are sent, since they refer to what is now on disk;
+//!   5. `advance` reports all this to raft, which returns what has become committed. The commit index is written
+//!      (without a sync: a lost commit index is recovered from the entries, which are synced), then messages and
+//!      entries are handled as before.
 //!
-//! Nothing else may be asked of raft between `ready` and `advance_apply`.
+//! No other raft call is allowed between `ready` and `advance_apply`.
 //!
-//! A consumer that does not keep up stops the loop, ticks and all: a leader whose state does not move on should lose
-//! its leadership rather than hold it. So does a full disk, until there is room.
+//! A slow consumer blocks the whole loop, including ticks: a leader whose state does not advance should lose its
+//! leadership rather than keep it. A full disk also blocks it until there is free space.
 
 use super::Output;
 use super::counts::Counters;
@@ -31,17 +31,17 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
-/// Proposals that go into one `Ready`, so into one write: some of the largest, or thousands of usual ones.
+/// Maximum bytes of proposals per `Ready`, and so per write: a few of the largest, or thousands of typical ones.
 const BATCH_BYTES: usize = 2 << 20;
-/// Entries that wait for a majority; until it has them, proposals stay in the inbox and fill it.
+/// Maximum bytes of entries that wait for a majority. Beyond this, proposals stay in the inbox and fill it.
 const UNCOMMITTED_BYTES: usize = 16 << 20;
-/// Committed entries in memory at once, and entries in one message to a follower.
+/// Maximum bytes of committed entries in memory at once, and of entries in one message to a follower.
 const READ_BYTES: u64 = 1 << 20;
 
-/// What a write leaves free for the database's own files. After a write that finds no room RocksDB takes none until it is
-/// opened again.
+/// Disk space that a write leaves free for the database's own files. After a write fails on a full disk, RocksDB
+/// accepts no more until it is reopened.
 const FREE_BYTES: u64 = 128 << 10;
-/// Between two looks at a full disk.
+/// Polling interval while the disk is full.
 const LOOK: Duration = Duration::from_millis(100);
 
 pub struct Driver {
@@ -50,15 +50,15 @@ pub struct Driver {
     inbox: Arc<Inbox>,
     outputs: mpsc::Sender<Output>,
     counters: Arc<Counters>,
-    /// Bytes that are free on the log's disk.
+    /// Returns the free bytes on the log's disk.
     free: Box<dyn Fn() -> u64 + Send>,
-    /// The term in which we have said that we lead.
+    /// The term for which we have announced our leadership.
     leads: Option<u64>,
 }
 
 /// Why the loop has ended.
 enum End {
-    /// It was told to, or nobody listens any more.
+    /// A stop was requested, or the consumer was dropped.
     Stopped,
     Failed(Error),
 }
@@ -81,7 +81,7 @@ impl Driver {
             id,
             heartbeat_tick: 2,
             election_tick: 10,
-            // The consumer keeps nothing over a restart but the snapshot: it gets all after it again.
+            // The consumer keeps only the snapshot across a restart, so all later entries are delivered again.
             applied: log.snapshot_index(),
             max_size_per_msg: READ_BYTES,
             max_inflight_msgs: 64,
@@ -92,14 +92,14 @@ impl Driver {
             ..raft::Config::default()
         };
         let directory = log.directory().to_path_buf();
-        // A disk that does not say how full it is says so when it is written.
+        // If the free space is unknown, assume that there is enough; a full disk then shows as a write error.
         let free = Box::new(move || ef_store::writable(&directory).unwrap_or(u64::MAX));
         let raft = RawNode::new(&config, log, &logger::to_tracing())
             .map_err(|e| Error::invalid(format!("cannot start raft node {id}: {e}")))?;
         Ok(Driver { raft, peers: Peers, inbox, outputs, counters, free, leads: None })
     }
 
-    /// Runs until it is told to stop. An error means that the log cannot be trusted to be on disk.
+    /// Runs until a stop is requested. An error means that the log may not be safely on disk.
     pub async fn run(mut self, tick: Duration) -> Result<(), Error> {
         match self.work(tick).await {
             Err(End::Stopped) => Ok(()),
@@ -110,16 +110,17 @@ impl Driver {
 
     async fn work(&mut self, tick: Duration) -> Result<Infallible, End> {
         self.restore().await?;
-        // All that is known to be committed comes first, in bounded pieces: an election reads what is left at once.
+        // First deliver all entries known to be committed, in bounded batches, because an election reads the remainder
+        // all at once.
         while self.raft.has_ready() {
             self.process_ready().await?;
         }
         if self.raft.store().is_sole_voter(self.raft.raft.id) {
-            // There is no leader whose heartbeats to wait for.
+            // A sole voter has no leader's heartbeats to wait for, so start the election immediately.
             self.raft.campaign().map_err(|e| internal("stand for election", &e))?;
         }
         let mut ticks = tokio::time::interval(tick);
-        // Ticks count the time in which this node was able to hear others, not the time it was stopped or slow.
+        // Do not catch up on missed ticks: they should count only the time in which this node could hear from others.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let busy = self.raft.has_ready();
@@ -131,7 +132,7 @@ impl Driver {
                 () = self.inbox.changed(), if !busy => {}
                 () = std::future::ready(()), if busy => {}
             }
-            // Before work is taken: proposals of a leadership that is over must not go to the next leader.
+            // Check this before taking work, so that proposals from a lost leadership are not forwarded to the next leader.
             self.watch_leadership().await?;
             self.take_work().await?;
             if self.raft.has_ready() {
@@ -140,7 +141,7 @@ impl Driver {
         }
     }
 
-    /// Puts out the state of the snapshot, if there is one.
+    /// Delivers the snapshot's state, if there is a snapshot.
     async fn restore(&mut self) -> Result<(), End> {
         let index = self.raft.store().snapshot_index();
         if index == 0 {
@@ -151,7 +152,7 @@ impl Driver {
     }
 
     async fn take_work(&mut self) -> Result<(), End> {
-        // raft drops what exceeds this; taken no further than that, nothing is ever dropped.
+        // raft drops proposals beyond this limit, so never take more than fits.
         let room = UNCOMMITTED_BYTES.saturating_sub(self.raft.raft.uncommitted_size());
         let work = self.inbox.take(room.min(BATCH_BYTES));
         if work.stop {
@@ -169,7 +170,7 @@ impl Driver {
         Ok(())
     }
 
-    /// See the head of this file for the order.
+    /// Handles one `Ready`, in the order described at the top of this file.
     async fn process_ready(&mut self) -> Result<(), End> {
         self.watch_leadership().await?;
         self.counters.ready();
@@ -203,13 +204,13 @@ impl Driver {
 
     async fn apply(&mut self, entries: Vec<Entry>) -> Result<(), End> {
         for Entry { entry_type, index, term, data, .. } in entries {
-            // The log refuses others when it is opened, and nobody proposes them.
+            // Other entry types are never proposed, and the log rejects them when it is opened.
             assert_eq!(entry_type, EntryType::EntryNormal as i32, "entry {index} changes the membership");
             if !data.is_empty() {
                 self.put_out(Output::Applied { index, term, data: data.into() }).await?;
             } else if term == self.raft.raft.term && self.raft.raft.state == StateRole::Leader {
-                // A leader's first entry. Only now does it know that all that former leaders have committed has been
-                // put out.
+                // This is the leader's first entry. Only now is it certain that everything committed by earlier leaders
+                // has been delivered.
                 self.leads = Some(term);
                 self.inbox.lead();
                 tracing::info!(term, "leads the replicated log");
@@ -219,7 +220,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Says so when leadership was lost.
+    /// Notifies the consumer if leadership was lost.
     async fn watch_leadership(&mut self) -> Result<(), End> {
         let (term, role) = (self.raft.raft.term, self.raft.raft.state);
         if self.leads.is_none_or(|led| led == term && role == StateRole::Leader) {
@@ -231,14 +232,12 @@ impl Driver {
         self.put_out(Output::Follower { term }).await
     }
 
-    /// Waits while the disk has no room for a write of so many bytes.
+    /// Waits until the disk has enough free space to write `bytes`.
     async fn await_room(&mut self, bytes: usize) -> Result<(), End> {
         let mut waits = false;
         while (self.free)() < FREE_BYTES + bytes as u64 {
             if !std::mem::replace(&mut waits, true) {
-                tracing::warn!(
-                    "the disk of the replicated log is full; what is to be decided waits until there is room"
-                );
+                tracing::warn!("the disk of the replicated log is full; decisions wait until there is free space");
                 self.put_out(Output::Full(true)).await?;
             }
             tokio::select! {
@@ -248,13 +247,13 @@ impl Driver {
             }
         }
         if waits {
-            tracing::info!("the disk of the replicated log has room again");
+            tracing::info!("the disk of the replicated log has free space again");
             self.put_out(Output::Full(false)).await?;
         }
         Ok(())
     }
 
-    /// Waits while the consumer is behind, but not for ever.
+    /// Delivers an output, waiting while the consumer's queue is full, unless a stop is requested.
     async fn put_out(&mut self, output: Output) -> Result<(), End> {
         tokio::select! {
             biased;
@@ -294,14 +293,14 @@ mod tests {
         settle(driver).await;
     }
 
-    /// From a node that a group of one does not have; what is answered goes nowhere.
+    /// Steps a message from a node that is not in the single-node group. Replies are discarded.
     async fn hear(driver: &mut Driver, message: Message, kind: MessageType) {
         driver.raft.raft.step(Message { from: 2, to: 1, msg_type: kind as i32, ..message }).expect("is heard");
         settle(driver).await;
     }
 
     #[tokio::test]
-    async fn lost_leadership_is_said_and_what_waited_is_forgotten() {
+    async fn lost_leadership_is_reported_and_queued_proposals_are_dropped() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let (mut driver, mut outputs) = driver(scratch.path());
         elect(&mut driver).await;
@@ -323,7 +322,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn full_disk_holds_what_is_to_be_decided_until_there_is_room() {
+    async fn full_disk_blocks_proposals_until_there_is_space() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let (mut driver, mut outputs) = driver(scratch.path());
         elect(&mut driver).await;

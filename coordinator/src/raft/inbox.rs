@@ -1,7 +1,7 @@
-//! What the node's thread is asked to do: proposals to append, a snapshot to keep, the order to stop.
+//! The work queue of the node's thread: proposals to append, a snapshot to store, and the request to stop.
 //!
-//! Asking never waits. Proposals are bounded in bytes; of snapshots only the newest is kept. Whether we lead is known
-//! here, under the same lock: a proposal that was taken in under one leadership is never appended under another.
+//! Enqueueing never blocks. Proposals are bounded in bytes, and only the newest snapshot is kept. The leadership flag
+//! is under the same lock, so a proposal accepted under one leadership is never appended under another.
 
 use bytes::Bytes;
 use ef_proto::error::{Code, Error};
@@ -9,9 +9,9 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-/// The largest proposal. What is bigger belongs into the object store, with its path in the log.
+/// Maximum size of a proposal. Larger data belongs in the object store, with its path in the log.
 pub const PROPOSAL_BYTES_MAX: usize = 1 << 20;
-/// Proposals that wait, with what each costs besides its bytes: a few of the largest, or many thousands of usual ones.
+/// Maximum bytes of queued proposals, including their overhead: a few of the largest, or many thousands of typical ones.
 const QUEUE_BYTES_MAX: usize = 8 << 20;
 const PROPOSAL_OVERHEAD_BYTES: usize = 64;
 
@@ -32,11 +32,11 @@ struct State {
     compaction: Option<(u64, Bytes)>,
 }
 
-/// What was in the inbox.
+/// The work taken from the Raft node's inbox in one call.
 #[derive(Debug, Default)]
 pub struct Work {
     pub proposals: Vec<Bytes>,
-    /// Index and state of the consumer.
+    /// A compaction request: an index and the consumer's state as of that index.
     pub compaction: Option<(u64, Bytes)>,
     pub stop: bool,
 }
@@ -48,7 +48,7 @@ fn cost(proposal: &Bytes) -> usize {
 impl Inbox {
     pub fn propose(&self, data: Bytes) -> Result<(), Error> {
         if data.is_empty() || data.len() > PROPOSAL_BYTES_MAX {
-            // Entries without data are raft's own, one per election.
+            // Empty entries are reserved for raft, which appends one per election.
             let bytes = data.len();
             return Err(Error::invalid(format!("a proposal has 1 to {PROPOSAL_BYTES_MAX} bytes, not {bytes}")));
         }
@@ -89,17 +89,17 @@ impl Inbox {
         self.stopping.notify_one();
     }
 
-    /// From now on nothing is taken in.
+    /// Rejects all further proposals.
     pub fn end(&self) {
         self.lock().ended = true;
     }
 
-    /// Begins to take proposals in.
+    /// Starts accepting proposals.
     pub fn lead(&self) {
         self.lock().leading = true;
     }
 
-    /// Takes no more proposals in. Returns how many are forgotten.
+    /// Stops accepting proposals and drops the queued ones. Returns how many were dropped.
     pub fn follow(&self) -> usize {
         let mut state = self.lock();
         state.leading = false;
@@ -107,8 +107,8 @@ impl Inbox {
         std::mem::take(&mut state.proposals).len()
     }
 
-    /// Takes what is there, of proposals at most `bytes`. What remains is announced again, unless nothing fits: then it
-    /// is for the caller to come back when there is room.
+    /// Takes the queued work, with at most `bytes` of proposals. Signals `changed` again if proposals remain, unless
+    /// none fit: then the caller must retry when it has capacity.
     pub fn take(&self, bytes: usize) -> Work {
         let mut state = self.lock();
         let mut work = Work { compaction: state.compaction.take(), stop: state.ended, ..Work::default() };
@@ -128,12 +128,12 @@ impl Inbox {
         work
     }
 
-    /// Returns when there may be something to take.
+    /// Waits until there may be work to take.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
 
-    /// Returns when the node is to stop. Only for the one thread that does.
+    /// Waits until the node is asked to stop. Only the node's own thread may call this.
     pub async fn stopping(&self) {
         self.stopping.notified().await;
     }
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_of_one_leadership_is_left_for_the_next() {
+    fn proposals_do_not_carry_over_to_the_next_leadership() {
         let inbox = Inbox::default();
         assert_eq!(inbox.propose(Bytes::from("early")).map_err(|e| e.code), Err(Code::NotLeader));
         inbox.lead();

@@ -72,7 +72,7 @@ async fn behind_a_cable(handle: &Handle, worker: Duration) -> Behind {
 async fn session_over_a_dead_link_ends_by_itself() {
     let (sender, mut mailbox) = mpsc::channel(4);
     let behind = behind_a_cable(&Handle::new(sender), Duration::from_secs(1)).await;
-    // Send heartbeats as a real worker does; the test does not inspect them.
+    // Send keepalive pings as real workers do, since this test has no heartbeats.
     let endpoint =
         behind.endpoint.clone().http2_keep_alive_interval(Duration::from_millis(50)).keep_alive_while_idle(true);
     let mut client = AgentsClient::new(endpoint.connect().await.expect("connects"));

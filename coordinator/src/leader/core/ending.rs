@@ -1,4 +1,4 @@
-//! The end of a job: all inputs have ended, it was stopped or cancelled, or it has failed.
+//! Ends a job: because all inputs have ended, it was stopped or cancelled, or it has failed.
 
 use super::Core;
 use super::run::{End, RegionPhase};
@@ -7,7 +7,7 @@ use ef_proto::ids::{Epoch, JobId};
 use ef_proto::rpc;
 
 impl Core {
-    /// Proposes the end of a job, once.
+    /// Proposes the job's final state, unless one was proposed already.
     pub(super) fn end(&mut self, job: &JobId, state: JobState, reason: String, now: u64) {
         let Some(run) = self.runs.get_mut(job) else { return };
         if !run.is_over() {
@@ -16,7 +16,7 @@ impl Core {
         }
     }
 
-    /// All sources have ended, and sinks have published the last checkpoint.
+    /// Finishes a job whose sources have all ended and whose sinks have committed the last checkpoint.
     pub(super) fn finished(&mut self, job: &JobId, epoch: Epoch, now: u64) {
         let stopping = self.meta.jobs.get(job).and_then(|job| job.stopping.clone());
         let reason = match &stopping {
@@ -30,10 +30,10 @@ impl Core {
         self.end(job, JobState::Finished, reason, now);
     }
 
-    /// The end is in the log: cancels the tasks.
+    /// Cancels a job's tasks once the log has recorded its end.
     pub(super) fn ended(&mut self, job: &JobId, now: u64) {
-        // No job can continue from one that was cancelled without a savepoint, so workers delete what they keep for it. The
-        // state of a failed job is kept for its author.
+        // A job cancelled without a savepoint cannot be resumed, so workers delete the data that they store for it. A
+        // failed job's state is retained for its author.
         let meta = self.meta.jobs.get(job);
         let failed = meta.is_none_or(|meta| meta.state == JobState::Failed);
         let goes_on = self.meta.is_saved(job) || failed || self.config.alone;
@@ -42,7 +42,7 @@ impl Core {
         if let Some(run) = self.runs.get_mut(job) {
             let is_elsewhere = run.regions.iter().any(|region| region.deployment.is_none());
             run.end = End::Decided;
-            // Not at once: late uploads may still arrive.
+            // Delay the cleanup of the store: late uploads may still arrive.
             (run.sweep.wanted, run.sweep.last_ms) = (true, now);
             for region in &mut run.regions {
                 region.phase = RegionPhase::Waiting { from_ms: u64::MAX };
@@ -50,13 +50,13 @@ impl Core {
                 region.workers.clear();
             }
             if abandoned && is_elsewhere {
-                // Workers without a task of the job may keep files of it, too.
+                // Notify all workers: those without a task of the job may also store files for it.
                 self.welcome_all();
             }
         }
         self.tell_models_of(job);
         self.savepoints_of_ended(job, now);
-        // Other jobs may use the slots.
+        // The freed slots may let other jobs start.
         self.schedule(now);
         let meta = &self.meta;
         self.runs.retain(|id, _| meta.jobs.contains_key(id));
@@ -64,7 +64,7 @@ impl Core {
 
     pub(super) fn stop(&mut self, job: &JobId, stopping: Stopping, now: u64) {
         self.stop_sources(job, now);
-        // The savepoint becomes a copy of the last checkpoint. It fails if the job has ended meanwhile.
+        // The savepoint is copied from the job's last checkpoint. It fails if the job has ended in the meantime.
         if let Some(savepoint) = stopping.savepoint {
             self.savepoint_created(&savepoint, job, now);
         }
@@ -78,7 +78,7 @@ impl Core {
         }
     }
 
-    /// The order for the sources of a job that is to stop. None: they still read rows from sites.
+    /// The Stop command for the sources of a stopping job. None while they must still read rows from sites.
     pub(super) fn stop_order(&self, job: &JobId) -> Option<rpc::Command> {
         let (meta, run) = (self.meta.jobs.get(job)?, self.runs.get(job)?);
         let drain = meta.stopping.as_ref()?.drain;

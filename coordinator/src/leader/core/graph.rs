@@ -1,4 +1,4 @@
-//! One job as the page shows it: its findings, its graph with the load of each part, and the subtasks of an operator.
+//! One job as the web UI shows it: its findings, its graph with the load of each task, and the subtasks of an operator.
 
 use super::look::operator_of;
 use super::run::Run;
@@ -15,20 +15,20 @@ use ef_proto::plan::{self, Exchange, Operator, Plan, Task};
 use ef_proto::wire::generated::control::*;
 use std::collections::BTreeMap;
 
-/// A loss is a finding for so long after its counter has grown.
+/// A loss is reported as a finding for this long after its counter last grew.
 const LOSS_MS: u64 = 300_000;
 
-/// So many sites have a finding of their own in a job, and so many workers their reason.
+/// Maximum number of site findings per job, and of workers listed with the reason why they do not run a pending job.
 const SITE_FINDINGS_MAX: usize = 5;
 const REFUSALS_MAX: usize = 100;
 
-/// None for the ends of time: before the first watermark, and after the last row.
+/// Maps the sentinel watermarks for "no watermark yet" and "end of input" to None.
 fn watermark(watermark_ms: Option<i64>) -> Option<i64> {
     watermark_ms.filter(|ms| !matches!(*ms, i64::MIN | i64::MAX))
 }
 
 impl Core {
-    /// The paces of a running job's subtasks whose workers report.
+    /// The current rates of a running job's subtasks, for those whose workers have reported recently.
     pub(super) fn paces<'a>(&self, job: &Job, run: &'a Run, now: u64) -> Fresh<'a> {
         let runs = matches!(job.state, JobState::Running | JobState::Stopping);
         run.observed.paces.since(if runs { now.saturating_sub(self.config.heartbeat_timeout_ms) } else { u64::MAX })
@@ -92,7 +92,7 @@ impl Core {
         Ok(graph)
     }
 
-    /// The sites of a job with its backlog at each, and the worst of their findings.
+    /// Returns a job's sites with its backlog at each, and their most severe findings.
     fn job_sites(&self, job: &Job, now: u64) -> (Vec<SiteRow>, Vec<Finding>) {
         let (mut rows, mut findings) = (Vec::new(), Vec::new());
         let Some(part) = job.part.as_ref().filter(|_| !job.state.has_ended()) else { return (rows, findings) };
@@ -107,7 +107,7 @@ impl Core {
         (rows, findings)
     }
 
-    /// Why each worker does not take a job that waits.
+    /// For a pending job, the reason why each worker cannot run it.
     fn refusals(&self, job: &Job, tasks: &[Task]) -> BTreeMap<String, String> {
         if job.state != JobState::Pending || job.is_held() {
             return BTreeMap::new();
@@ -119,7 +119,9 @@ impl Core {
             let matches = tasks.iter().any(|task| task.constraint.matches(hello.tier, &hello.site, &hello.labels));
             let reason = match worker.session {
                 None => "is not connected".into(),
-                Some(_) if !matches => format!("is in tier {}, and no table of the job matches its place", hello.tier),
+                Some(_) if !matches => {
+                    format!("is in tier {}, and no table of the job matches its location", hello.tier)
+                }
                 Some(_) if self.meta.cordoned.contains(id) => "is cordoned".into(),
                 Some(_) => format!("has {free} of {} slots free; all workers together have too few", hello.slots),
             };

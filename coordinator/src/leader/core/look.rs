@@ -1,4 +1,4 @@
-//! Answers the questions of the web page and of `efctl why`.
+//! Answers the read-only queries of the web UI and `efctl why`.
 
 use super::run::Run;
 use super::{Core, view};
@@ -35,7 +35,7 @@ impl Core {
         })
     }
 
-    /// The plan of a job, also of one that has ended under an earlier leader.
+    /// Returns a job's plan, even if the job ended under an earlier leader.
     pub(super) fn plan_of(&self, job: &Job) -> Result<Arc<Plan>, Error> {
         self.runs.get(&job.id).map_or_else(|| Plan::decode(&job.plan).map(Arc::new), |run| Ok(run.plan.clone()))
     }
@@ -51,7 +51,8 @@ impl Core {
         let job = self.job(job)?;
         let plan = self.plan_of(job)?;
         let op = operator_of(&plan, operator)?;
-        let without = || Error::invalid(format!("`{}` has no table; rows are shown of sources and sinks", op.name));
+        let without =
+            || Error::invalid(format!("`{}` has no table; only sources and sinks have rows to show", op.name));
         let (table, changelog) = op.kind.table().ok_or_else(without)?;
         let columns = op.schema.fields[..op.schema.len() - usize::from(changelog)].iter();
         let mut shown = TableRows {
@@ -68,7 +69,7 @@ impl Core {
         let regions = &self.meta.jobs[&id].regions;
         let rows = observed.rows.entry(op.id).or_default();
         (shown.rows, shown.first, shown.skipped) = (rows.rows.iter().cloned().collect(), rows.first, rows.skipped);
-        // The order is repeated long before the taps close.
+        // Renew the sampling command well before it expires on the workers, but not on every request.
         if now < rows.asked_ms + self.config.heartbeat_interval_ms * u64::from(Sample::HEARTBEATS) / 4 {
             return Ok(shown);
         }

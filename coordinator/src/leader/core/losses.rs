@@ -1,10 +1,10 @@
-//! Rows that reach no result, of a job and of its parts at sites.
+//! Counts the rows that a job, and its parts at sites, drop without a result.
 //!
-//! Counters of a subtask begin anew with each of its deployments. The leader keeps what they had counted before, as long as it
-//! leads. Counters of a site begin anew with the site's leader: the place above adds them up and keeps the sums with the site, in
-//! the log. So a sum outlives the site's process, this one, and its leaders.
+//! A subtask's counters reset with each deployment. The leader retains their earlier values for as long as it leads. A
+//! site's counters reset with the site's leader, so the parent accumulates them and stores the totals with the site in
+//! the log. The totals therefore survive restarts of the site and of this coordinator, and leader changes.
 //!
-//! State that a new text leaves behind is told of in the same way.
+//! State that a new revision drops is reported in the same way.
 
 use super::Core;
 use super::run::Run;
@@ -17,22 +17,22 @@ use ef_proto::losses::{self, Notice};
 use ef_proto::rpc::SubtaskLoad;
 use ef_proto::wire::generated::control::{Losses, SiteJob, StateMapping};
 
-/// The kind of event that tells of them, and how many rows a source must have read before that.
+/// The kind of job event that reports losses, and the number of rows that a source must read before one is reported.
 const LOSS: &str = "LOSS";
 const NOTICE_ROWS: u64 = 100;
 
-/// So many of these events are passed on to the place above.
+/// Maximum number of loss events that are forwarded to the parent coordinator.
 const SAID_MAX: usize = 4;
 
-/// How an event begins that tells of a site, and how many of a job do in an hour. In a large fleet all others would be gone for
-/// them.
+/// The prefix of a loss event about a site, and the maximum number of such events per job and hour. Without the limit,
+/// a large fleet would push out all other events.
 const AT_SITE: &str = "site `";
 const SITES_TOLD_MAX: usize = 20;
 const HOUR_MS: u64 = 3_600_000;
 const MORE_SITES: &str = "more sites have rows that reach no result: `efctl describe site` counts those of each";
 
 impl Run {
-    /// Takes the newest figures of a subtask.
+    /// Stores the latest metrics of a subtask.
     pub(super) fn hear(&mut self, load: &SubtaskLoad) {
         if self.loads.get(&load.subtask).is_some_and(|known| known.deployment != load.deployment) {
             self.let_go(&load.subtask);
@@ -41,7 +41,7 @@ impl Run {
         self.loads.insert(load.subtask, load.clone());
     }
 
-    /// A subtask starts again, and its counters with it.
+    /// Retains the loss counts of a subtask that is restarting, because its counters will reset.
     pub(super) fn let_go(&mut self, subtask: &SubtaskId) {
         if let Some(load) = self.loads.remove(subtask) {
             self.past.add(&load.counts.only(Counter::is_told));
@@ -49,14 +49,14 @@ impl Run {
         }
     }
 
-    /// Losses that were counted here under this leader.
+    /// The losses counted in this cluster under this leader.
     pub(super) fn lost(&self) -> Counts {
         let mut sum = self.past;
         self.loads.values().for_each(|load| sum.add(&load.counts.only(Counter::is_told)));
         sum
     }
 
-    /// Whether each subtask has said what it has counted. One that starts again has not.
+    /// Whether every subtask has reported its counters since it last started.
     fn has_heard(&self) -> bool {
         self.subtasks(None).iter().all(|subtask| self.loads.contains_key(subtask))
     }
@@ -67,7 +67,7 @@ fn counts(losses: Option<&Losses>) -> Counts {
 }
 
 impl Core {
-    /// They are an event of the job, once for each kind, also over several leaders.
+    /// Records losses as job events, once per kind, even across leader changes.
     pub(super) fn note_losses(&mut self, id: &JobId, now: u64) {
         let (Some(run), Some(job)) = (self.runs.get_mut(id), self.meta.jobs.get(id)) else { return };
         let loads: Vec<&SubtaskLoad> = run.loads.values().collect();
@@ -83,7 +83,7 @@ impl Core {
         }
     }
 
-    /// What a site has not said before of its losses is an event of the job here, too. `said`: with the job's id at the top.
+    /// Records a site's new loss messages as events of the job here. `said` pairs each message with the root job's id.
     pub(super) fn note_losses_at(&mut self, site: &str, said: Vec<(String, String)>, now: u64) {
         for (line, text) in said {
             let has_part =
@@ -94,7 +94,7 @@ impl Core {
             let sites = told.clone().filter(|message| message.starts_with(AT_SITE)).count();
             let message =
                 if sites < SITES_TOLD_MAX { format!("{AT_SITE}{site}`: {text}") } else { MORE_SITES.to_string() };
-            // An earlier leader may have heard it last.
+            // An earlier leader may have recorded this message already.
             if !told.any(|known| *known == message) {
                 let job = job.id.clone();
                 self.propose(Command::Note { job, at_ms: now, kind: LOSS.into(), message });
@@ -102,7 +102,8 @@ impl Core {
         }
     }
 
-    /// A new text is about to complete its first checkpoint. What it has no place for in the one before is lost from then on.
+    /// Records the state that a new revision drops. Called just before its first checkpoint completes, which makes the
+    /// loss final.
     pub(super) fn note_left(&mut self, id: &JobId, now: u64) {
         let (Some(run), Some(job)) = (self.runs.get(id), self.meta.jobs.get(id)) else { return };
         if let Some(manifest) = run.manifest.as_ref().filter(|_| job.before.is_some()) {
@@ -115,8 +116,8 @@ impl Core {
         let Left { lost, changed } = left(mapping);
         for (kind, lines) in [(LOSS, lost), ("REPLACE", changed)] {
             let Some(said) = summary(lines) else { continue };
-            let message = format!("new text, from checkpoint {epoch}: {said}");
-            // An earlier leader may have said it, and not come further.
+            let message = format!("new revision, from checkpoint {epoch}: {said}");
+            // An earlier leader may have recorded this event and then failed.
             let mut events = self.meta.jobs.get(id).into_iter().flat_map(|job| &job.events);
             if !events.any(|event| event.kind == kind && event.message == message) {
                 self.propose(Command::Note { job: id.clone(), at_ms: now, kind: kind.into(), message });
@@ -124,8 +125,8 @@ impl Core {
         }
     }
 
-    /// All of a job's losses, and those among them that do not begin anew with a leader here. None: somebody who counts them has
-    /// not been heard yet, and sums that fall would be taken for counters that have begun anew.
+    /// Returns all of a job's losses, and the subset that does not reset with this leader. The subset is None until
+    /// every subtask and site has reported, because a total that drops would look like a counter reset.
     pub(super) fn losses_of(&self, job: &Job, run: Option<&Run>) -> (Losses, Option<Losses>) {
         let mut kept = counts(job.deleted_losses.as_ref());
         let backlogs = run.into_iter().flat_map(|run| run.loads.values()).filter_map(|load| load.backlog);
@@ -143,16 +144,16 @@ impl Core {
     }
 }
 
-/// Adds what a site has counted since its last report to the sums that were there `before`.
+/// Adds what a site has counted since its last report to the totals in `before`.
 pub(super) fn add_up(before: &[SiteJob], now: &mut [SiteJob]) {
-    // One that has begun anew has counted all that it shows.
+    // If a counter has reset, its whole value is new.
     let counted_since = |before: u64, now: u64| if now < before { now } else { now - before };
-    // What is kept is less only where a log or a site below has gone, whose rows have been counted.
+    // A `kept` count only drops when a log or a child site was removed, and its rows are already in the total.
     let kept_since = |before: u64, now: u64| now.saturating_sub(before);
     for job in now {
         let old = before.iter().find(|old| old.job == job.job).cloned().unwrap_or_default();
         let Some(counted) = &job.counted else {
-            // An older version says nothing of them, and a job that starts again not yet.
+            // Keep the old totals: an older version does not report losses, and a restarting job has not reported them yet.
             (job.losses, job.counted, job.kept) = (old.losses, old.counted, old.kept);
             continue;
         };
@@ -167,7 +168,7 @@ fn said(job: &SiteJob) -> &[String] {
     job.losses.as_ref().map_or(&[], |losses| &losses.said)
 }
 
-/// What a site says of its losses and has not said `before`, with the job's id at the top.
+/// Returns the site's loss messages that are not in `before`, each with the root job's id.
 pub(super) fn said_anew(before: &[SiteJob], now: &[SiteJob]) -> Vec<(String, String)> {
     let mut fresh = Vec::new();
     for job in now {
@@ -177,8 +178,9 @@ pub(super) fn said_anew(before: &[SiteJob], now: &[SiteJob]) -> Vec<(String, Str
     fresh
 }
 
-/// Whether sums are to be remembered at once: one has doubled, an event tells of them, or counters have begun anew, which nobody
-/// could tell later. So a site that loses rows all the time does not fill the log.
+/// Whether the totals must be written to the log now: one has doubled, there is a new loss message, or a counter has
+/// reset, which could not be detected later. Writing only then stops a site that constantly loses rows from filling the
+/// log.
 pub(super) fn are_news(remembered: &[SiteJob], now: &[SiteJob]) -> bool {
     let size = |job: &SiteJob| {
         let sums = counts(job.losses.as_ref());
@@ -208,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_that_begin_anew_are_added_up() {
+    fn totals_accumulate_across_counter_resets() {
         let mut known: Vec<SiteJob> = Vec::new();
         let mut sums = Vec::new();
         for (late, dropped) in [(5, 0), (81, 0), (81, 7), (3, 7), (4, 9), (0, 9)] {
@@ -223,7 +225,7 @@ mod tests {
         let mut older = vec![SiteJob { job: "a".into(), ..SiteJob::default() }];
         add_up(&known, &mut older);
         assert_eq!(older, known, "a site with an older version is silent, and so is a job that starts again");
-        // Its log begins anew with another text.
+        // The site's log starts from scratch with a new revision.
         for (dropped, sum) in [(9, 9), (1, 9), (4, 12)] {
             let mut now = vec![said(2, dropped)];
             add_up(&older, &mut now);
@@ -233,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn log_hears_of_sums_that_have_doubled_and_of_counters_that_begin_anew() {
+    fn totals_are_logged_when_doubled_or_after_a_reset() {
         let (mut known, mut remembered, mut written) = (Vec::<SiteJob>::new(), Vec::<SiteJob>::new(), 0);
         for late in (1..10_000).chain(1..100) {
             let mut now = vec![said(late, 0)];

@@ -1,4 +1,4 @@
-//! Evaluates the workers' counters of a job once a second: rows per second, and sites that are away for long.
+//! Evaluates a job's counters once a second: rows per second, and sites that have been offline for long.
 
 use super::Core;
 use super::run::Rates;
@@ -8,11 +8,11 @@ use ef_proto::losses;
 use ef_proto::standstill::waits_for_time;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The kind of events about sites.
+/// The kind of job events that concern sites.
 const SITE: &str = "SITE";
 
 impl Core {
-    /// Computes a job's rows per second, and looks for losses, absent sites and standstills.
+    /// Computes a job's rows per second, and checks for losses, offline sites and stalls.
     pub(super) fn measure(&mut self, job: &JobId, now: u64) {
         let Some(run) = self.runs.get_mut(job) else { return };
         let elapsed = now.saturating_sub(run.rates.at_ms);
@@ -31,12 +31,12 @@ impl Core {
         self.note_standstill(job, now);
     }
 
-    /// A site that is away for long is an event of a job that waits for event time, once for each time it is away, once when
-    /// event time goes on without it, and once when its late rows have come.
+    /// Records events about long-offline sites for a job that depends on event time: once per outage, once when event
+    /// time advances without the site, and once when its late rows have arrived.
     fn note_absences(&mut self, id: &JobId, now: u64) {
         let (Some(run), Some(job)) = (self.runs.get_mut(id), self.meta.jobs.get(id)) else { return };
         let waits = run.plan.operators.iter().any(waits_for_time);
-        // The same rows may come in several streams.
+        // Merge by site, taking the maximum: the same rows may arrive in several streams.
         let mut absent: BTreeMap<(&str, bool, bool, bool), (i64, u64)> = BTreeMap::new();
         for absence in run.loads.values().flat_map(|load| &load.absent).filter(|_| waits) {
             let key = (&*absence.site, absence.let_go, absence.joined, absence.late_rows > 0);
@@ -47,19 +47,20 @@ impl Core {
             let since = losses::shown(since_ms - since_ms.rem_euclid(1000));
             match let_go {
                 _ if late_rows > 0 => format!(
-                    "site `{site}` is back. Until {since} it has sent {late_rows} rows or partial results behind event time, which \
-                     had gone on without it; LATE in `efctl describe job` counts the rows that were too late"
+                    "site `{site}` is back. Until {since} it has sent {late_rows} rows or partial results \
+                     behind event time, which had advanced without it; LATE in `efctl describe job` counts \
+                     the rows that were too late"
                 ),
                 _ if joined => format!(
-                    "site `{site}` has joined with old rows; event time was at {since} and does not wait for them. Those of windows \
-                     that are over are late"
+                    "site `{site}` has joined with old rows; event time was at {since} and does not wait for \
+                     them. Rows of closed windows are late"
                 ),
                 true => format!(
-                    "site `{site}`, away since {since}, holds back event time no more, as 'offline.max-hold' says; its rows will \
-                     be late"
+                    "site `{site}`, offline since {since}, holds back event time no more, as set by \
+                     'offline.max-hold'; its rows will be late"
                 ),
                 false => format!(
-                    "site `{site}`, away since {since}, holds back event time: windows wait for its rows. \
+                    "site `{site}`, offline since {since}, holds back event time: windows wait for its rows. \
                      `efctl delete site {site}` gives it up"
                 ),
             }

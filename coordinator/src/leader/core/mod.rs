@@ -1,11 +1,13 @@
-//! The leader's rules, without I/O: `step(event, now) -> effects`. Jobs' lives, checkpoints, placement, recovery.
+//! The leader's state machine, without I/O: `step(event, now) -> effects`. Covers job lifecycle, checkpoints, placement
+//! and recovery.
 //!
-//! What must not be forgotten is in [`Meta`] and changes only when a command comes back from the log; everything else
-//! here may be lost and is gathered again from the workers. So a leader that has just started knows the same as one that
-//! has led for a year, once all workers have said Hello.
+//! Durable state is in [`Meta`] and changes only when a command is applied from the log. Everything else here may be
+//! lost and is rebuilt from the workers' reports. So once all workers have sent Hello, a new leader knows as much as
+//! one that has led for a year.
 //!
-//! The order of a checkpoint, which nothing may change: acks (files are durable) → manifest (create-only) → recorded in
-//! the log → Complete to the workers (sinks publish) → retired ones leave the log → their objects are swept.
+//! A checkpoint must follow this order: acks (files are durable) → manifest (create-only) → recorded in the log →
+//! Complete sent to the workers (sinks commit) → old checkpoints are removed from the log → their objects are garbage
+//! collected.
 
 mod access;
 mod checkpoints;
@@ -61,16 +63,16 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use workers::Workers;
 
-/// Names an API call until it is answered.
+/// Identifies an API request until it is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RequestId(pub u64);
 
 impl RequestId {
-    /// Work that the leader starts itself: no caller waits for a reply.
+    /// The id for work that the leader starts itself, where no caller waits for a reply.
     pub const INTERNAL: RequestId = RequestId(u64::MAX);
 }
 
-/// Names a proposal until it comes back from the log.
+/// Identifies a proposal until the log applies it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ProposalId(pub u64);
 
@@ -81,18 +83,19 @@ pub struct Config {
     pub heartbeat_timeout_ms: u64,
     /// The directory or URL for checkpoints, and for savepoints that are taken without a directory.
     pub state: String,
-    /// The place of this coordinator, and its name at its parent. Empty: it has no parent.
+    /// This coordinator's tier, followed by its site name (empty if it has no parent) and its labels.
     pub tier: Tier,
     pub site: String,
     pub labels: BTreeMap<String, String>,
-    /// The site that messages name for tables that are read here: `site`, or without a parent the value of `--site`.
+    /// The site name that messages use for tables read here: `site`, or the value of `--site` if there is no parent.
     pub rows_site: String,
-    /// `efctl run`: this process runs one job alone. Failures name no worker, and when the job has ended connectors keep their
-    /// state in other systems for the next start.
+    /// Set for `efctl run`, where this process runs a single job. Failure messages then name no worker, and after the
+    /// job ends, connectors keep their state in external systems for the next start.
     pub alone: bool,
-    /// A bug for the simulator to find: the old deployment of a region is not cancelled, and gets all orders of the new one.
+    /// Injected bug for the simulator to find: a region's old deployment is not cancelled, and receives all commands
+    /// for the new one.
     pub skip_fence: bool,
-    /// A bug for the simulator to find: a new leader uses epochs a second time.
+    /// Injected bug for the simulator to find: a new leader reuses epochs.
     pub reuse_epoch: bool,
 }
 
@@ -116,9 +119,9 @@ impl Config {
 
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// Time has passed. The pause between two ticks is the most by which a trigger or a timeout can be late.
+    /// A timer tick. Triggers and timeouts are late by at most the tick interval.
     Tick,
-    /// This process leads from now on. All earlier decisions have been applied.
+    /// This process has become the leader. All earlier decisions have been applied.
     Leader {
         term: u64,
     },
@@ -127,11 +130,11 @@ pub enum Event {
         job: JobId,
         state: String,
     },
-    /// At the start: the snapshot that the log continues.
+    /// The snapshot restored at startup, which the following log entries build on.
     Restored(Box<Meta>),
-    /// Whether the log's disk is full. While it is, nothing can be decided.
+    /// Whether the log's disk is full. No decision can be recorded while it is.
     Full(bool),
-    /// A command is in the log. Commands arrive in the log's order.
+    /// A command was committed to the log. Commands arrive in log order.
     Applied {
         id: ProposalId,
         command: Command,
@@ -160,7 +163,7 @@ pub enum Event {
         submitted: Box<Submitted>,
         response: Response,
     },
-    /// The answer to [`Effect::Replan`], and with a response to [`Effect::Replace`].
+    /// The result of [`Effect::Replan`], or of [`Effect::Replace`] if `response` is set.
     Replanned {
         id: RequestId,
         job: JobId,
@@ -168,7 +171,7 @@ pub enum Event {
         change: Box<Change>,
         response: Option<Box<SubmitResponse>>,
     },
-    /// The answer to [`Effect::Put`].
+    /// The result of [`Effect::Put`].
     Stored {
         job: JobId,
         epoch: Epoch,
@@ -179,7 +182,7 @@ pub enum Event {
         epoch: Epoch,
         result: Result<Arc<Manifest>, Error>,
     },
-    /// A sweep has ended; how many objects it deleted.
+    /// A garbage collection has finished; the result is the number of deleted objects.
     Swept {
         job: JobId,
         result: Result<usize, Error>,
@@ -201,7 +204,8 @@ pub enum Effect {
         id: ProposalId,
         command: Command,
     },
-    /// Sends an order on a worker's stream. It is dropped if the stream is closed or full; a `Disconnected` event follows.
+    /// Sends a command on a worker's stream. If the stream is closed or full, the command is dropped and a
+    /// `Disconnected` event follows.
     Send {
         worker: WorkerId,
         session: SessionId,
@@ -211,7 +215,7 @@ pub enum Effect {
     Close {
         session: SessionId,
     },
-    /// Sends this on a site's link.
+    /// Sends a site its job list, or the error that ends its stream.
     Tell {
         link: Link,
         told: Told,
@@ -225,16 +229,16 @@ pub enum Effect {
         job: JobId,
         manifest: Arc<Manifest>,
     },
-    /// Answered by `Loaded`.
+    /// Reads a checkpoint's manifest from the store; answered by `Loaded`.
     Load {
         job: JobId,
         epoch: Epoch,
     },
-    /// Deletes the objects that no kept checkpoint needs; answered by `Swept`.
+    /// Deletes the objects that no retained checkpoint needs; answered by `Swept`.
     Sweep {
         job: JobId,
         kept: Vec<Epoch>,
-        /// None when the job has ended.
+        /// The latest completed checkpoint. None if the job has ended.
         last_completed: Option<Epoch>,
     },
     /// Copies a checkpoint to the path of a savepoint; answered by `Copied`.
@@ -250,9 +254,9 @@ pub enum Effect {
         savepoint: String,
         path: String,
     },
-    /// Plans and checks a submission, and copies the checkpoint that it starts from; answered by `Planned`, or an error for the
-    /// caller. `from` is the path of the savepoint that it names. `cut`, here and below: which part is run here, if the text is
-    /// to be divided.
+    /// Plans and checks a submission, and copies the checkpoint that it starts from; answered by `Planned`, or an error
+    /// for the caller. `from` is the path of the savepoint that it names. `cut`, here and in the following variants,
+    /// selects the part that runs here if the job is split across tiers.
     Plan {
         id: RequestId,
         request: SubmitRequest,
@@ -268,7 +272,7 @@ pub enum Effect {
         request: RescaleJobRequest,
         cut: Option<Cut>,
     },
-    /// Plans another text for a job, and compares it with the job's newest checkpoint (`manifest`, if it is known here);
+    /// Plans a new revision of a job, and compares it with the job's latest checkpoint (`manifest`, if already loaded);
     /// answered by `Replanned`, or an error for the caller.
     Replace {
         id: RequestId,
@@ -277,7 +281,7 @@ pub enum Effect {
         manifest: Option<Arc<Manifest>>,
         cut: Option<Cut>,
     },
-    /// Plans a text and replies to the caller.
+    /// Plans SQL without running it and replies to the caller.
     Explain {
         id: RequestId,
         request: ExplainRequest,
@@ -298,35 +302,35 @@ pub enum Described {
 
 pub struct Core {
     config: Config,
-    /// None: this process does not lead.
+    /// The Raft term. None if this process is not the leader.
     term: Option<u64>,
     meta: Meta,
-    /// Every job that has not ended, and those that ended under this leader.
+    /// The in-memory state of every active job, and of those that ended under this leader.
     runs: BTreeMap<JobId, Run>,
     workers: Workers,
     sites: Sites,
     watcher: models::Watcher,
     asked: observe::Asked,
-    /// The caller of the present request; between two requests the process itself.
+    /// The caller of the current request. Between requests it is the process itself.
     caller: Arc<Caller>,
     proposals: u64,
-    /// Replies that are sent when their proposal is in the log.
+    /// Replies to send once their proposal is committed to the log.
     replies: HashMap<ProposalId, (RequestId, Response)>,
     chance: SmallRng,
     started_at_ms: u64,
     ticked_ms: u64,
-    /// Since when the log's disk is full.
+    /// When the log's disk became full. None if it is not full.
     full_ms: Option<u64>,
-    /// Jobs that ended under an earlier leader, which may have failed before it deleted their objects.
+    /// Jobs that ended under an earlier leader, which may have failed before deleting their objects.
     unswept: BTreeSet<JobId>,
     swept_ms: u64,
-    /// By savepoint: copies that have failed and are repeated.
+    /// Failed savepoint copies that are being retried, by savepoint id.
     failed_copies: BTreeMap<String, savepoints::FailedCopy>,
     out: Vec<Effect>,
 }
 
 impl Event {
-    /// The call that it belongs to.
+    /// The API request that this event belongs to, if any.
     pub fn request(&self) -> Option<RequestId> {
         match self {
             Event::Request { id, .. }
@@ -339,7 +343,7 @@ impl Event {
 }
 
 impl Core {
-    /// `chance` makes ids and jitter.
+    /// `chance` generates ids and jitter.
     pub fn new(config: Config, chance: SmallRng, now: u64) -> Core {
         Core {
             config,
@@ -368,7 +372,7 @@ impl Core {
         &self.meta
     }
 
-    /// Takes one event that belongs to a call. For jobs that the caller may not see, the answer is that there is no such job.
+    /// Handles one event on behalf of a caller. Jobs that the caller may not see are treated as nonexistent.
     pub fn step_for(&mut self, caller: &Arc<Caller>, event: Event, now: u64) -> Vec<Effect> {
         let own = std::mem::replace(&mut self.caller, caller.clone());
         let effects = self.step(event, now);
@@ -376,12 +380,12 @@ impl Core {
         effects
     }
 
-    /// The audit line of a decision. To be called for each decision that has an author, in the log's order.
+    /// Builds the audit log line of a decision. Must be called for every decision that has an author, in log order.
     pub fn record(&mut self, index: u64, author: &Author, command: &Command) -> String {
         self.meta.audit.extend(index, author, command)
     }
 
-    /// Takes one event; the effects are to be executed in order.
+    /// Handles one event. The returned effects must be executed in order.
     pub fn step(&mut self, event: Event, now: u64) -> Vec<Effect> {
         if CLUSTER {
             self.observe_request(&event, now);
@@ -392,7 +396,7 @@ impl Core {
             Event::Applied { id, command } => self.applied(id, command, now),
             Event::Leader { term } => self.lead(term, now),
             Event::Moved { job, state } => drop(self.propose(Command::Relocate { job, at_ms: now, state })),
-            // Before this process leads, workers are disconnected and dial again, and callers get an error.
+            // Until this process is the leader, disconnect workers so that they reconnect, and return an error to callers.
             Event::Connected { session, .. } if self.term.is_none() => self.out.push(Effect::Close { session }),
             Event::Request { id, .. } | Event::Planned { id, .. } | Event::Replanned { id, .. }
                 if self.term.is_none() =>
@@ -422,7 +426,7 @@ impl Core {
         std::mem::take(&mut self.out)
     }
 
-    /// The term of orders. None: this process does not lead.
+    /// The term sent with commands to workers. None if this process is not the leader.
     fn term(&self) -> Option<u64> {
         self.term.map(|term| term + self.meta.terms_above)
     }
@@ -437,7 +441,7 @@ impl Core {
             self.meta.jobs.values().filter(|job| !job.state.has_ended()).map(|job| job.id.clone()).collect();
         for job in jobs {
             self.adopt(&job, now);
-            // The leader before may have sent a barrier with the next generation of models.
+            // The previous leader may have sent a barrier with the next model generation.
             let switched = self.meta.jobs.get(&job).is_some_and(|job| job.scoring.next.is_some());
             self.runs.entry(job.clone()).and_modify(|run| run.switch.is_torn = switched);
             self.mend_switch(&job, now);
@@ -464,7 +468,7 @@ impl Core {
 
     pub(super) fn tick_job(&mut self, job: &JobId, now: u64) {
         let Some(run) = self.runs.get(job) else { return };
-        // A connected worker may take as long as it needs to restore a large state.
+        // Only disconnected workers time out: a connected one may take as long as it needs to restore a large state.
         let away = |(worker, assignment): (&WorkerId, &Assignment)| {
             (!assignment.running && self.workers.session(worker).is_none()).then(|| worker.clone())
         };
@@ -476,7 +480,7 @@ impl Core {
             (0..).zip(&run.regions).filter_map(|(number, region)| Some((number, overdue(region)?))).collect();
         for (number, worker) in overdue {
             let timeout = self.config.heartbeat_timeout_ms;
-            let cause = format!("worker `{worker}` has not come to run its tasks within {timeout} ms");
+            let cause = format!("worker `{worker}` has not connected to run its tasks within {timeout} ms");
             self.region_failed(job, number, cause, now);
         }
         self.step_machine(job, ef_proto::machine::checkpoint::Event::Tick, now);
@@ -499,7 +503,7 @@ impl Core {
         id
     }
 
-    /// Answers when the command has come back from the log.
+    /// Proposes a command and sends `response` once the log has applied it.
     fn propose_and_reply(&mut self, command: Command, request: RequestId, response: Response) {
         let id = self.propose(command);
         self.replies.insert(id, (request, response));
@@ -514,7 +518,7 @@ impl Core {
         let seen = command.clone();
         self.meta.apply(command);
         if self.term.is_none() {
-            return; // replayed at the start, or decided under another leader
+            return; // replayed at startup, or decided under another leader
         }
         let changes = refused.is_none();
         if let Some((request, response)) = self.replies.remove(&id) {
@@ -528,11 +532,11 @@ impl Core {
         }
     }
 
-    /// Acts on a decision that is in the log.
+    /// Carries out a decision that the log has committed.
     fn follow(&mut self, command: Command, now: u64) {
         match command {
             Command::Submit(submitted) => {
-                self.runs.remove(&submitted.job); // of an ended job that starts again under its id
+                self.runs.remove(&submitted.job); // left over if an ended job restarts under the same id
                 self.adopt(&submitted.job, now);
                 self.schedule(now);
             }

@@ -1,8 +1,8 @@
-//! Switches the versions of a job's models at a barrier.
+//! Switches a job's model versions at a checkpoint barrier.
 //!
-//! The service of models says which versions are desired. The log gives them a generation; all workers load it beside the one in
-//! use; the next barrier carries it; and the checkpoint of that barrier makes it the job's own. If that checkpoint fails, some
-//! subtasks have switched where no checkpoint is: the regions that use models start again from the last one.
+//! The model service reports the desired versions. The log assigns them a generation; all workers load it alongside the
+//! current one; the next barrier carries it; and that barrier's checkpoint makes it current. If the checkpoint fails,
+//! some subtasks have switched without a checkpoint, so the regions that use models restart from the last one.
 
 use super::run::{CheckpointPhase, Run};
 use super::{Core, RequestId};
@@ -19,34 +19,34 @@ use ef_proto::wire::generated::control::{Tallies, Tally};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The pause before versions are loaded again that a worker could not fetch.
+/// Delay before retrying versions that a worker could not fetch.
 const AGAIN_MS: u64 = 10_000;
 
-/// The pause before regions start again whose switch has failed.
+/// Delay before regions restart after a failed model switch.
 const TORN_MS: u64 = 200;
 
-/// How far the switch of one job has come.
+/// The progress of one job's switch to new model versions.
 #[derive(Default)]
 pub struct Switch {
     pub references: Vec<Reference>,
     desired: Desired,
     /// An `Assign` has been proposed.
     is_proposed: bool,
-    /// The deployments that were asked to load the next generation, and whether they have.
+    /// The deployments that were asked to load the next generation, and whether each has loaded it.
     asked: BTreeMap<(DeploymentId, WorkerId), bool>,
-    /// A checkpoint has been requested for it.
+    /// A checkpoint has been requested for the switch.
     is_requested: bool,
-    /// Versions that workers have refused, each until a time.
+    /// Versions that workers have rejected, each with the time until which it is not retried.
     refusals: Vec<(Refusal, u64)>,
-    /// A barrier may have carried the next generation, and its checkpoint will not complete.
+    /// Set if a barrier may have carried the next generation but its checkpoint will not complete.
     pub is_torn: bool,
 }
 
-/// The service's call that waits for a change of the jobs with models.
+/// The model service's long-poll request, which waits until a job that uses models changes.
 #[derive(Default)]
 pub struct Watcher {
     waiting: Option<RequestId>,
-    /// There was a change that the service has not been told of.
+    /// A change has occurred that the model service has not been notified of.
     has_news: bool,
 }
 
@@ -55,7 +55,7 @@ impl Switch {
         Switch { references, ..Switch::default() }
     }
 
-    /// The desired versions of a reference, if they can be had.
+    /// The desired versions of a reference, unless they are unresolved or were rejected by a worker.
     fn available(&self, reference: &str, now: u64) -> Option<&Served> {
         let served = self.desired.get(reference)?.as_ref().ok()?;
         let is_refused = self.refusals.iter().any(|(refusal, until_ms)| refusal.served == *served && now < *until_ms);
@@ -64,7 +64,7 @@ impl Switch {
 }
 
 impl Run {
-    /// Each deployment on each of its workers, and whether it runs.
+    /// Each pair of deployment and worker, and whether the deployment is running there.
     fn deployments(&self) -> impl Iterator<Item = ((DeploymentId, WorkerId), bool)> {
         self.regions.iter().flat_map(|region| {
             let workers = region.workers.iter();
@@ -82,7 +82,7 @@ impl Run {
         self.all_running() && self.deployments().all(|(id, _)| self.switch.asked.get(&id) == Some(&true))
     }
 
-    /// Whether the barrier of the checkpoint in flight carries the next generation.
+    /// Whether the barrier of the in-flight checkpoint carries the next model generation.
     pub fn switches(&self, job: &Job) -> bool {
         let sent = self.in_flight.iter().filter(|in_flight| !matches!(in_flight.phase, CheckpointPhase::AwaitsEpoch));
         sent.into_iter().any(|in_flight| in_flight.models.generation != job.scoring.current.generation)
@@ -90,7 +90,7 @@ impl Run {
 }
 
 impl Core {
-    /// The directory or URL of a job's models. Empty: it uses none.
+    /// The directory or URL of the job's model registry. Empty if the job uses none.
     pub(super) fn registry(&self, job: &Job, run: &Run) -> String {
         match run.plan.config.get(REGISTRY).filter(|_| self.config.alone) {
             _ if !run.plan.uses_registry() => String::new(),
@@ -100,9 +100,10 @@ impl Core {
         }
     }
 
-    /// Whether the log has the versions that the job's regions start with; proposes them if not. Those of the checkpoint come
-    /// first, so that rows which are read again meet the versions that they had. Without a checkpoint it is the desired champion:
-    /// a job whose first one cannot be loaded recovers with the next. A candidate comes by a switch, where it may be refused.
+    /// Whether the log has the model versions that the job's regions start with; proposes them if not. The checkpoint's
+    /// versions take priority, so that replayed rows are scored by the same versions as before. Without a checkpoint
+    /// the desired champion is used, so a job whose first champion cannot be loaded recovers with the next. A candidate
+    /// is only added by a switch, where it can be rejected.
     pub(super) fn has_models(&mut self, id: &JobId, now: u64) -> bool {
         let (Some(job), Some(run)) = (self.meta.jobs.get(id), self.runs.get(id)) else { return false };
         let (switch, current) = (&run.switch, &job.scoring.current);
@@ -146,13 +147,13 @@ impl Core {
         self.propose(Command::Assign { job: job.clone(), at_ms: now, assigned });
     }
 
-    /// An `Assign` is in the log.
+    /// Handles an `Assign` that the log has committed.
     pub(super) fn assigned(&mut self, id: &JobId, assigned: &Assigned, now: u64) {
         let (Some(job), Some(run)) = (self.meta.jobs.get(id), self.runs.get_mut(id)) else { return };
         (run.switch.is_proposed, run.switch.is_requested) = (false, false);
         run.switch.asked.clear();
         if matches!(assigned, Assigned::Drop(_)) {
-            // Workers free what they have loaded in vain.
+            // Let workers free the versions that they loaded for the abandoned generation.
             self.broadcast(id, &rpc::Command::Prepare(job.scoring.current.clone()));
         }
         self.schedule(now);
@@ -171,7 +172,7 @@ impl Core {
         self.tell_models();
     }
 
-    /// Takes the next step towards the desired versions.
+    /// Takes the next step towards the desired model versions.
     pub(super) fn steer(&mut self, id: &JobId, now: u64) {
         let (Some(job), Some(run)) = (self.meta.jobs.get(id), self.runs.get_mut(id)) else { return };
         let (scoring, switch) = (&job.scoring, &run.switch);
@@ -213,7 +214,8 @@ impl Core {
         }
     }
 
-    /// A worker has connected again: a `Prepare` or its answer may have been lost.
+    /// Forgets pending `Prepare` commands of a worker that has reconnected, so that they are resent: a command or its
+    /// reply may have been lost.
     pub(super) fn prepare_again(&mut self, job: &JobId, worker: &WorkerId) {
         let Some(run) = self.runs.get_mut(job) else { return };
         let deployed: Vec<_> = run.deployments().map(|(id, _)| id).collect();
@@ -233,7 +235,7 @@ impl Core {
             true => error.message,
             false => format!("worker `{}`: {}", by.1, super::workers::cut(&error.message)),
         };
-        // The job's other models switch all the same.
+        // Reject only the models that the error names, so that the job's other models still switch.
         let new = || next.models.iter().filter(|served| !job.scoring.current.models.contains(served));
         let is_named = |served: &&Served| {
             Reference::parse(&served.reference).is_some_and(|it| reason.contains(&format!("of `{}`", it.model)))
@@ -243,13 +245,13 @@ impl Core {
             run.switch.refusals.retain(|(known, _)| known.served.reference != served.reference);
             run.switch.refusals.push((refusal, if is_final { u64::MAX } else { now + AGAIN_MS }));
         }
-        // Asked again, should the generation stay.
+        // Ask this worker again if the generation is not dropped.
         run.switch.asked.remove(&by);
         self.steer(&id, now);
         self.tell_models();
     }
 
-    /// The versions for the rows behind the barrier that is sent now.
+    /// The model versions for the rows after the barrier that is about to be sent.
     pub(super) fn models_of_barrier(&mut self, id: &JobId) -> Assignment {
         let (Some(job), Some(run)) = (self.meta.jobs.get(id), self.runs.get_mut(id)) else {
             return Assignment::default();
@@ -260,7 +262,7 @@ impl Core {
         job.scoring.next.as_ref().filter(|_| is_ready).unwrap_or(&job.scoring.current).clone()
     }
 
-    /// Restarts the regions whose operators may have switched at a barrier without a checkpoint.
+    /// Restarts the regions whose operators may have switched models at a barrier whose checkpoint did not complete.
     pub(super) fn mend_switch(&mut self, job: &JobId, now: u64) {
         let Some(run) = self.runs.get_mut(job).filter(|run| Feature::Learning.is_built() && run.switch.is_torn) else {
             return;
@@ -271,7 +273,8 @@ impl Core {
         self.restart(job, &regions, cause, super::regions::Restart::After(TORN_MS), now);
     }
 
-    /// Answers with the jobs that use the registry: now if they have changed or `at_once`, else when they do.
+    /// Replies with the jobs that use the registry: immediately if they have changed or `at_once` is set, otherwise on
+    /// the next change.
     pub(super) fn watch_models(&mut self, id: RequestId, at_once: bool) {
         if let Some(earlier) = self.watcher.waiting.replace(id) {
             self.reply(earlier, Err(Error::new(Code::Conflict, "another call waits for the jobs with models")));
@@ -281,7 +284,7 @@ impl Core {
         }
     }
 
-    /// Tells the service of a change of this job, if it uses the registry or has used it.
+    /// Notifies the model service of a change to this job, if the job uses or has used the registry.
     pub(super) fn tell_models_of(&mut self, job: &JobId) {
         let has_used = self.meta.jobs.get(job).is_some_and(|job| !job.scoring.is_unused());
         if has_used || self.runs.get(job).is_some_and(|run| !run.switch.references.is_empty()) {
@@ -308,13 +311,13 @@ fn model_job(job: &Job, run: &Run) -> ModelJob {
     let states = run.manifest.iter().flat_map(|manifest| &manifest.operators).flat_map(|operator| &operator.subtasks);
     let counted = states.filter_map(|state| Tallies::decode(state.blob.strip_prefix(TALLIES)?).ok());
     let mut tallies: Vec<Tally> = counted.flat_map(|counted| counted.tallies).collect();
-    // A rollout waits for a guard that has not judged a row yet.
+    // List every guard, even with zero counts, so that a rollout waits for guards that have not judged a row yet.
     for guard in kinds().filter_map(|kind| if let OperatorKind::Guard(guard) = kind { Some(guard) } else { None }) {
         let empty =
             |name: &String| Tally { model: guard.reference.model.clone(), guard: name.clone(), ..Tally::default() };
         tallies.extend(guard.guards.iter().map(empty));
     }
-    // A preview has no part in a rollout.
+    // Previews do not count towards a rollout.
     let counts = !job.id.is_preview();
     tallies.retain(|_| counts);
     ModelJob {

@@ -1,5 +1,5 @@
-//! What the leader notes for people while it works: paces, sampled rows, and the steps of checkpoints and changes. A program
-//! for a device has no page, and notes none of it.
+//! Diagnostics that the leader collects for users: subtask rates, sampled rows, and traces of checkpoints and changes.
+//! A standalone binary for a device has no web UI and collects none of them.
 
 use super::run::Run;
 use super::{Core, Event, RequestId};
@@ -14,7 +14,7 @@ use ef_proto::ids::{JobId, OperatorId};
 use ef_proto::rpc::SubtaskLoad;
 use std::collections::{BTreeMap, VecDeque};
 
-/// So many changes may be planned or wait for the log at once; one more has no trace.
+/// Maximum number of traced changes that are being planned or waiting for the log. Any further change gets no trace.
 const ASKED_MAX: usize = 64;
 
 #[derive(Default)]
@@ -22,19 +22,19 @@ pub struct Observed {
     pub paces: Paces,
     pub rows: BTreeMap<OperatorId, Rows>,
     pub traces: Traces,
-    /// When each counter of losses last grew.
+    /// When each loss counter last grew.
     pub lost_at_ms: BTreeMap<Counter, u64>,
 }
 
-/// Changes that are not in the log yet.
+/// Traces of job changes that the log has not recorded yet.
 #[derive(Default)]
 pub struct Asked {
-    /// With the time of the request.
+    /// Requests that are being planned, each with its arrival time.
     planning: VecDeque<(RequestId, u64)>,
     planned: VecDeque<(JobId, Steps)>,
 }
 
-/// What a decision means for the trace of a job's change.
+/// How a decision updates the trace of a job change.
 pub enum Change {
     Recorded,
     Passed(Step),
@@ -68,7 +68,8 @@ impl Run {
         }
     }
 
-    /// Takes a subtask's heartbeat before its counters replace the known ones, and takes the sampled rows out of it.
+    /// Records diagnostics from a subtask's heartbeat and moves the sampled rows out of it. Must be called before its
+    /// counters replace the stored ones.
     pub(super) fn observe(&mut self, load: &mut SubtaskLoad, jobs: usize, now: u64) {
         let Observed { paces, rows, traces, lost_at_ms } = &mut self.observed;
         paces.hear(load, now);
@@ -88,7 +89,7 @@ impl Run {
 }
 
 impl Observed {
-    /// What stays when a job gets another plan. Its tables may have other columns then.
+    /// Keeps only the traces when a job gets a new plan, because its tables may then have different columns.
     pub fn for_next_plan(self) -> Observed {
         Observed { traces: self.traces, ..Observed::default() }
     }
@@ -113,7 +114,7 @@ impl Core {
         };
         if let Some((_, start_ms)) = self.asked.planning.iter().find(|(asked, _)| asked == id) {
             let steps = Steps::change(kind, self.caller.call.clone(), *start_ms, now);
-            // One that was refused after its planning.
+            // Drop the trace of an earlier change that was rejected after planning.
             self.asked.planned.retain(|(other, _)| other != job);
             push(&mut self.asked.planned, (job.clone(), steps));
         }

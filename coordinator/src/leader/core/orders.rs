@@ -1,11 +1,11 @@
-//! Sends orders to workers.
+//! Sends commands to workers.
 
 use super::{Core, Effect};
 use ef_proto::ids::{DeploymentId, JobId, WorkerId};
 use ef_proto::rpc::{self, Order, OrderBody};
 
 impl Core {
-    /// Sends an order to a worker, if it is connected.
+    /// Sends a command to a worker, if it is connected.
     pub(super) fn send(&mut self, worker: &WorkerId, body: OrderBody) {
         let (Some(term), Some(session)) = (self.term(), self.workers.session(worker)) else { return };
         self.out.push(Effect::Send { worker: worker.clone(), session, order: Order { term, body } });
@@ -28,7 +28,7 @@ impl Core {
         }
     }
 
-    /// Old deployments that workers still reported when they connected.
+    /// The job's superseded deployments that workers still reported when they connected.
     pub(super) fn replaced(&self, job: &JobId) -> Vec<(WorkerId, DeploymentId)> {
         let of = |deployment: &DeploymentId| {
             let current = self.runs.get(job).and_then(|run| run.regions.get(deployment.region as usize));

@@ -1,4 +1,4 @@
-//! The whole cluster at a glance: a row for each job, all findings, and the present point of each chart.
+//! The cluster overview: a row for each job, all findings, and the current point of each chart.
 
 use super::run::Run;
 use super::{Core, view};
@@ -13,10 +13,11 @@ use ef_proto::counters::Counter;
 use ef_proto::standstill::Kind;
 use ef_proto::wire::generated::control::{ClusterResponse, Finding, Findings, JobRow, Overview, Site};
 
-/// A job that has failed is a finding for so long, unless a newer one has its name.
+/// A failed job is reported as a finding for this long, unless a newer job has the same name.
 const FAILED_MS: u64 = 24 * 3_600_000;
 
-/// Each job waits for workers for a moment after its submission, and each worker dials again after a broken stream.
+/// Grace period before a finding is reported: every job briefly waits for workers after submission, and a worker
+/// reconnects after a broken stream.
 const MOMENT_MS: u64 = 3_000;
 
 impl Core {
@@ -89,7 +90,7 @@ impl Core {
         (row, found)
     }
 
-    /// Whether a job's finding belongs on the list of the cluster.
+    /// Whether a job's finding should appear in the cluster-wide list.
     fn is_news(&self, job: &Job, finding: &Finding, now: u64) -> bool {
         let is_replaced =
             || self.meta.jobs.values().any(|other| other.name == job.name && other.submitted_at_ms > job.since_ms);

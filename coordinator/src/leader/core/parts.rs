@@ -1,4 +1,4 @@
-//! Jobs that are divided among tiers: the part that runs here, and the streams of rows between the parts.
+//! Jobs that are split across tiers: the part that runs here, and the row streams between the parts.
 
 use super::{Core, RequestId, view};
 use crate::access::Right;
@@ -17,12 +17,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 type Result<T> = std::result::Result<T, Error>;
 
-/// The ids of a site's jobs contain at most this many characters of its name.
+/// Maximum number of characters of a site's name in the ids of its jobs.
 const SLUG_CHARS_MAX: usize = 40;
 
 impl Core {
-    /// Submits a text from the parent, or replaces the text of the job that it is for. A job that has ended starts again: without
-    /// state, unless it had finished.
+    /// Submits SQL received from the parent, or replaces the SQL of the existing job. A job that has ended is
+    /// restarted, without state unless it had finished.
     pub(super) fn submit_part(&mut self, id: RequestId, mut request: SubmitRequest) -> Result<()> {
         let Some(part) = &request.part else { return Ok(()) };
         if self.caller.right != Right::Local {
@@ -40,12 +40,12 @@ impl Core {
         self.plan_submission(id, request, job)
     }
 
-    /// How to divide a new text of `job`. None: there are no sites, and all of it runs here. `from`: the job whose state the new
-    /// one starts with.
+    /// Decides how to split new SQL of `job` across tiers. None if there are no sites and everything runs here. `from`
+    /// is the job whose state the new one starts with.
     pub(super) fn cut(&self, job: &JobId, from: Option<&Job>, from_above: Option<&Part>) -> Result<Option<Cut>> {
         let here = self.config.tier;
         if let Some(Part { job, tiers, slices, continued, columns, .. }) = from_above {
-            let unknown = |tier: &String| Error::invalid(format!("`part.tiers` has {tier:?}, which is no tier"));
+            let unknown = |tier: &String| Error::invalid(format!("`part.tiers` has {tier:?}, which is not a tier"));
             let parse = |tier: &String| Tier::parse(tier).ok_or_else(|| unknown(tier));
             let tiers = tiers.iter().map(parse).collect::<Result<Vec<Tier>>>()?;
             if tiers.last().is_none_or(|top| *top <= here) {
@@ -58,7 +58,8 @@ impl Core {
             let columns = columns.iter().map(|(id, columns)| (OperatorId(*id), names(columns))).collect();
             return Ok(Some(Cut { job: job.clone(), tiers, here, site, labels, slices: *slices, continued, columns }));
         }
-        // In a tier with a site only sites run operators. Those that already run there on workers of this cluster stay.
+        // In a tier that has a site, only sites run operators. Operators that already run in that tier on this
+        // cluster's workers stay there.
         let kept = from.map(tiers_here).unwrap_or_default();
         let sites = self.meta.sites.values().flat_map(|site| site.below.iter().chain([&site.tier]));
         let mut tiers: BTreeSet<Tier> = sites.copied().filter(|tier| *tier < here && !kept.contains(tier)).collect();
@@ -71,7 +72,7 @@ impl Core {
             here,
             site: self.config.rows_site.clone(),
             labels: BTreeMap::new(),
-            // A new text must not change the kind of rows in a stream between parts.
+            // A new revision must not change the kind of rows in a stream between parts.
             slices: part.is_none_or(|part| part.slices),
             continued: part.map(|part| part.continued.clone()).unwrap_or_default(),
             columns: part.map(|part| part.columns.clone()).unwrap_or_default(),
@@ -79,7 +80,7 @@ impl Core {
         Ok(Some(cut).filter(Cut::says_something))
     }
 
-    /// How to divide a job's present text again.
+    /// Returns the split across tiers that the job's current revision uses, for replanning.
     pub(super) fn same_cut(&self, job: &Job) -> Option<Cut> {
         let here = self.config.tier;
         let part = job.part.as_ref();
@@ -93,7 +94,7 @@ impl Core {
             .filter(Cut::says_something)
     }
 
-    /// Notices about workers in a tier of sites: they read no tables of that tier.
+    /// Warnings about workers in a tier that is served by sites: they do not read that tier's tables.
     pub(super) fn idle_workers(&self, part: Option<&meta::Part>) -> Vec<String> {
         let places = part.into_iter().flat_map(|part| &part.places);
         let tiers: BTreeSet<Tier> = places.filter_map(|place| place.tier).collect();
@@ -110,19 +111,19 @@ impl Core {
         tiers.into_iter().filter_map(notice).collect()
     }
 
-    /// The job that a savepoint or checkpoint belongs to, if it is still known. `from`: the path of either.
+    /// The job that a savepoint or checkpoint belongs to, if it is still known. `from` is the savepoint's or checkpoint's path.
     pub fn job_of(&self, named: &str, from: &str) -> Option<&Job> {
         if let Ok(savepoint) = self.savepoint(named) {
             return self.meta.jobs.get(&savepoint.job);
         }
-        // The directory names the job, also of a checkpoint that is no longer retained.
+        // The directory identifies the job, even for a checkpoint that is no longer retained.
         let is_of =
             |job: &&Job| from.starts_with(&format!("{}/jobs/{}/", job.state_root.trim_end_matches('/'), job.id));
         self.meta.jobs.values().find(is_of)
     }
 
-    /// The job whose parts at sites a job takes over that starts from this savepoint, or from that job's last checkpoint. `from`:
-    /// the path of either.
+    /// The predecessor job whose site parts are taken over by a job that starts from this savepoint, or from the
+    /// predecessor's last checkpoint. `from` is the savepoint's or checkpoint's path.
     pub(super) fn job_before(&self, named: &str, from: &str) -> Option<&Job> {
         let savepoint = self.savepoint(named).ok();
         let is_before = |job: &&Job| {
@@ -132,11 +133,11 @@ impl Core {
             })
         };
         let before = self.meta.jobs.values().find(is_before)?;
-        // Another job may have taken the parts over since.
+        // Another job may have taken over the parts in the meantime.
         self.meta.held(&before.part.as_ref()?.job).filter(|held| held.id == before.id)
     }
 
-    /// Stops a part of a job of the parent at its next checkpoint and holds it, or lets it run on.
+    /// Pauses (holds) this site's part of a parent's job at its next checkpoint, or resumes it.
     pub(super) fn hold(&mut self, id: RequestId, job: &JobId, hold: bool, now: u64) -> Result<()> {
         let Some(run) = self.runs.get(job).filter(|run| !run.is_over()) else {
             return Err(Error::new(Code::NotFound, format!("job `{job}` does not run")));
@@ -144,7 +145,7 @@ impl Core {
         let regions = (0..run.tasks.regions).collect();
         let (job, at_ms) = (job.clone(), now);
         match hold {
-            // Another change is pending, and comes first. The site's steward repeats this request.
+            // Another change is pending and goes first. The site's reconciler will repeat this request.
             true if self.meta.jobs[&job].pending.is_some() => self.reply(id, Ok(Response::Done)),
             true => self.propose_and_reply(Command::Hold { job, at_ms, regions }, id, Response::Done),
             false => self.propose_and_reply(Command::Resume { job, at_ms }, id, Response::Done),
@@ -152,17 +153,18 @@ impl Core {
         Ok(())
     }
 
-    /// Refuses to change a job that the parent has sent.
+    /// Rejects a change to a job that belongs to the parent coordinator.
     pub(super) fn check_own(&self, job: &Job, what: &str) -> Result<()> {
         let Some(above) = job.above() else { return Ok(()) };
         let message = format!(
-            "cannot {what} job `{}` here: it is a part of job `{above}` of the coordinator above this site; {what} it there",
+            "cannot {what} job `{}` here: it is a part of job `{above}` of this site's parent coordinator; \
+             {what} it there",
             job.name
         );
         Err(Error::new(Code::Conflict, message))
     }
 
-    /// Refuses checkpoints of a job without operators.
+    /// Rejects checkpoints and savepoints of a job that has no operators in this cluster.
     pub(super) fn check_runs_here(&self, job: &Job, what: &str) -> Result<()> {
         match self.runs.get(&job.id).is_some_and(|run| run.plan.operators.is_empty()) {
             true => {
@@ -174,7 +176,7 @@ impl Core {
         }
     }
 
-    /// A job without operators here needs no worker: it is RUNNING until it is cancelled or stopped.
+    /// Updates the state of a job that runs only at sites. It needs no worker, and is RUNNING until it is cancelled or stopped.
     pub(super) fn run_elsewhere(&mut self, id: &JobId, now: u64) {
         let Some(job) = self.meta.jobs.get(id).filter(|job| !job.is_held()) else { return };
         match job.state {
@@ -188,7 +190,7 @@ impl Core {
         }
     }
 
-    /// The worker with the first subtask of the source that reads a stream from sites.
+    /// Finds the worker that runs the first subtask of the source that reads this stream from sites.
     pub(super) fn source_of(&self, stream: &str) -> Result<SourceAt> {
         let reads = |op: &&Operator| match &op.kind {
             OperatorKind::Source(source) => matches!(&source.connector,
@@ -215,19 +217,19 @@ impl Core {
     }
 }
 
-/// The directory of a checkpoint, from the path of either the directory or the manifest.
+/// Returns a checkpoint's directory, given the path of the directory or of its manifest.
 fn directory(path: &str) -> &str {
     path.trim_end_matches('/').trim_end_matches("/manifest")
 }
 
-/// Tiers of the job's operators that have run on workers of this cluster.
+/// The tiers of those operators of the job that have run on this cluster's workers.
 fn tiers_here(job: &Job) -> BTreeSet<Tier> {
     let Some(plan) = job.has_run().then(|| Plan::decode(&job.plan).ok()).flatten() else { return BTreeSet::new() };
     let at_sites = |tier: &Tier| job.part.as_ref().is_some_and(|part| part.tiers.contains(tier));
     plan.operators.iter().filter_map(|op| op.constraint.tier).filter(|tier| !at_sites(tier)).collect()
 }
 
-/// Rows of the job that wait here to be sent to the parent. None: it sends none, or is about to end.
+/// The job's backlog of rows for the parent. None if the job sends no rows or is about to end.
 pub(super) fn backlog(run: &super::Run) -> Option<Backlog> {
     let backlogs = run.loads.values().filter_map(|load| load.backlog);
     backlogs.reduce(add).filter(|_| !run.is_over())
@@ -247,7 +249,8 @@ fn add(a: Backlog, b: Backlog) -> Backlog {
     }
 }
 
-/// The id of a part of a job. Connectors use it in names in other systems, so it differs between sites and never changes.
+/// The job id of a site's part of a job. Connectors use it in names in external systems, so it is unique per site and
+/// never changes.
 fn part_id(job: &str, site: &str) -> JobId {
     let slug = site.chars().take(SLUG_CHARS_MAX).map(|c| if c.is_ascii_alphanumeric() { c } else { '-' });
     JobId(format!("{job}.{}-{:08x}", slug.collect::<String>(), hash_bytes(site.as_bytes()) as u32))

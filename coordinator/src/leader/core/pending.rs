@@ -1,5 +1,5 @@
-//! Changes that start from a checkpoint: another parallelism, another text, other workers. The regions concerned are deployed
-//! anew. [`ChangePhase`] is how far such a change has come.
+//! Job changes that take effect at a checkpoint: a new parallelism, a new revision, or other workers. The affected
+//! regions are redeployed. [`ChangePhase`] tracks the progress of such a change.
 
 use super::Core;
 use super::run::{ChangePhase, Region, RegionPhase, sinks, subtasks};
@@ -11,16 +11,16 @@ use ef_proto::rpc::{self, OrderBody};
 use std::sync::Arc;
 
 impl Core {
-    /// A change is in the log. It waits for a checkpoint, unless none of its regions runs: then it starts at once, because the
-    /// job may fit on the workers only with it. A replacement of a job that runs in part starts at once, too, because such a job
-    /// takes no checkpoint.
+    /// Starts a change that the log has committed. It waits for a checkpoint, unless none of its regions is running:
+    /// then it starts immediately, because the job may only fit on the workers after the change. A new revision of a
+    /// partly running job also starts immediately, because such a job takes no checkpoints.
     pub(super) fn begin_pending(&mut self, job: &JobId, now: u64) {
         let (Some(run), Some(meta)) = (self.runs.get_mut(job), self.meta.jobs.get(job)) else { return };
         run.rescaling = false;
         let Some(pending) = &meta.pending else { return };
         let epoch = meta.newest().map_or(Epoch(0), |record| record.epoch);
         if run.machine.is_ending() {
-            return; // the end of the job ends the change
+            return; // the job is ending, so the change is dropped
         }
         let waits = |number: &u32| {
             let region = run.regions.get(*number as usize);
@@ -39,7 +39,7 @@ impl Core {
         }
     }
 
-    /// The log has the decision that the regions of a change are deployed anew: cancels their tasks, and takes the new plan.
+    /// Handles the log's decision to redeploy the regions of a change: cancels their tasks and switches to the new plan.
     pub(super) fn proceed(&mut self, id: &JobId, now: u64) {
         let Some(job) = self.meta.jobs.get(id) else { return };
         if self.runs.get(id).is_some_and(|run| !run.is_over() && run.revision != job.revision) {
@@ -67,20 +67,20 @@ impl Core {
             (0..).zip(&regions).filter(|(number, _)| !deployed.contains(number)).map(|(n, _)| n).collect();
         run.regions = regions;
         let gone: Vec<SubtaskId> = restarting.iter().flat_map(|region| run.subtasks(Some(*region))).collect();
-        // The counters of a part that is held stay: they say how many rows wait at this site.
+        // Keep the counters of a held (paused) part: they show how many rows wait at this site.
         for subtask in gone.iter().filter(|_| !job.is_held()) {
             run.let_go(subtask);
         }
         for (worker, deployment) in orders {
             self.send(&worker, OrderBody::Command { deployment, command: rpc::Command::Cancel });
         }
-        let reason = "deployed anew".to_string();
+        let reason = "redeployed".to_string();
         self.step_machine(id, Step::Restarting { subtasks: gone, reason }, now);
         if let Some(run) = self.runs.get_mut(id) {
             run.machine.rescale(subtasks(&plan, |_| true), sinks(&plan));
             (run.plan, run.tasks) = (Arc::new(plan), tasks);
         }
-        // The change was given up meanwhile, because the job is to stop: all regions run on.
+        // If the change was aborted in the meantime because the job is stopping, all regions are still running.
         if self.runs.get(id).is_some_and(|run| run.tasks.regions > 0 && run.all_running()) {
             self.step_machine(id, Step::Running, now);
         }

@@ -1,4 +1,4 @@
-//! Places waiting regions on workers, and deploys them.
+//! Assigns waiting regions to workers and deploys them.
 
 use super::run::{Assignment, ChangePhase, Region, RegionPhase};
 use super::{Core, replace};
@@ -13,11 +13,11 @@ use ef_proto::rpc::{self, OrderBody, Placement};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Pause before a failed `Load` of a manifest is repeated.
+/// Delay before a failed `Load` of a manifest is retried.
 const LOAD_AGAIN_MS: u64 = 1000;
 
 impl Core {
-    /// Places every region that waits and may be placed now, in the order in which the jobs were submitted.
+    /// Assigns workers to every waiting region that may start now, in the order in which the jobs were submitted.
     pub(super) fn schedule(&mut self, now: u64) {
         let mut jobs: Vec<(u64, JobId)> = self
             .runs
@@ -41,14 +41,14 @@ impl Core {
         }
     }
 
-    /// Whether all waiting regions of a job may start, and the manifest that they start from is loaded. Loads it if not.
+    /// Whether all waiting regions of a job may start and the manifest to restore from is loaded. Starts loading it if not.
     fn may_deploy(&mut self, job: &JobId, now: u64) -> bool {
         let Some(newest) = self.meta.jobs.get(job).map(|job| job.newest().map(|record| record.epoch)) else {
             return false;
         };
         let Some(run) = self.runs.get_mut(job) else { return false };
         let too_early = |region: &Region| matches!(region.phase, RegionPhase::Waiting { from_ms } if from_ms > now);
-        // While a manifest is being written, the checkpoint may complete: a region must not start from an older one.
+        // Wait while a manifest is being written: its checkpoint may complete, and a region must not start from an older one.
         let busy = run.deploying.is_some() || run.change.is_decided() || run.is_over();
         if busy || run.machine.is_publishing() || run.regions.iter().any(too_early) {
             return false;
@@ -64,17 +64,17 @@ impl Core {
         false
     }
 
-    /// The command that places the waiting regions. Their slots are marked as taken in `views`.
+    /// Builds the Deploy command for the job's waiting regions, and marks their slots as taken in `views`.
     fn place_job(&mut self, id: &JobId, views: &mut [WorkerView], now: u64) -> Result<Command, Unplaceable> {
         let (Some(run), Some(job)) = (self.runs.get_mut(id), self.meta.jobs.get(id)) else {
-            return Err(Unplaceable("the job has gone".into()));
+            return Err(Unplaceable("the job no longer exists".into()));
         };
         let mut taken = views.to_vec();
         let mut regions = BTreeMap::new();
         let mut slots: BTreeMap<WorkerId, u32> = BTreeMap::new();
         let restore = job.newest().map(|record| record.epoch);
-        // Workers ignore an incarnation below the one that they run. A coordinator that was restored from a backup may not know
-        // that one.
+        // Workers ignore an incarnation lower than the one they run, and a coordinator restored from a backup may not
+        // know that incarnation.
         let held = self.workers.known.values().flat_map(|worker| &worker.hello.deployments);
         let held = held.filter(|held| held.deployment.job == *id).map(|held| held.deployment.incarnation).max();
         let mut incarnation = job.incarnation.max(held.unwrap_or_default());
@@ -94,7 +94,7 @@ impl Core {
         Ok(Command::Deploy { job: id.clone(), at_ms: now, regions, restore })
     }
 
-    /// Writes the reason why a job does not run to its events, once for each reason.
+    /// Marks a job as PENDING and records the reason in its events, once per reason.
     pub(super) fn pend(&mut self, job: &JobId, reason: String, now: u64) {
         let known = self.meta.jobs.get(job).is_none_or(|job| {
             (job.state == JobState::Pending && job.reason == reason) || job.state == JobState::Stopping
@@ -105,18 +105,18 @@ impl Core {
         self.propose(Command::State { job: job.clone(), at_ms: now, state, reason });
     }
 
-    /// The placement of regions is in the log: deploys them.
+    /// Deploys regions once the log has committed their placement.
     pub(super) fn deploy(&mut self, job: &JobId, regions: BTreeMap<u32, Deployed>, now: u64) {
         let Some(run) = self.runs.get_mut(job) else { return };
         run.deploying = None;
         if run.is_over() {
-            return; // it was decided before the end
+            return; // the placement was proposed before the job ended
         }
         if run.change == ChangePhase::PublishesAfterRestart {
-            run.change = ChangePhase::None; // a sink publishes what its checkpoint holds when it starts
+            run.change = ChangePhase::None; // a sink commits its checkpoint's pending rows when it starts
         }
         run.reported_reason.clear();
-        // A worker may have been lost while the log took the decision.
+        // Set a deadline: a worker may have been lost while the log was committing the decision.
         let by_ms = now + self.config.heartbeat_timeout_ms;
         for (number, deployed) in &regions {
             if let Some(region) = run.regions.get_mut(*number as usize) {
@@ -130,7 +130,7 @@ impl Core {
         }
     }
 
-    /// Sends a worker its part of a region. A worker that is away gets it when it connects.
+    /// Sends a worker its part of a region. A disconnected worker gets it when it reconnects.
     pub(super) fn send_deploy(&mut self, job: &JobId, number: u32, worker: &WorkerId) {
         let Some(meta) = self.meta.jobs.get(job) else { return };
         let Some(deployed) = meta.regions.get(&number) else { return };
@@ -142,7 +142,7 @@ impl Core {
             None => None,
             Some(epoch) => match &run.manifest {
                 Some(manifest) if manifest.epoch == epoch => Some(of_region(manifest, &run.plan, &run.tasks, number)),
-                // There is a newer checkpoint, and the region starts from that.
+                // There is a newer checkpoint, which the region will start from instead.
                 _ => return,
             },
         };
@@ -175,7 +175,8 @@ impl Core {
         self.send(worker, OrderBody::Command { deployment, command: rpc::Command::Deploy(Box::new(deploy)) });
     }
 
-    /// Whether the regions fit on the workers without their present deployments. The error is the reason.
+    /// Checks whether the regions would fit on the workers once their current deployments are removed. The error gives
+    /// the reason.
     pub(super) fn could_place(&self, job: &JobId, tasks: &Tasks, regions: &[u32]) -> Result<(), String> {
         let mut views = self.worker_views(Some((job, regions)));
         for region in regions {
@@ -222,7 +223,7 @@ fn place_region(
     Ok(placed)
 }
 
-/// The manifest with only the state of a region's operators.
+/// Returns the manifest reduced to the state of one region's operators.
 fn of_region(manifest: &Manifest, plan: &Plan, tasks: &Tasks, region: u32) -> Manifest {
     let places = savepoint::places(manifest, plan);
     let here = |id| places.get(&id).and_then(|new| tasks.of(*new)).is_some_and(|task| task.region == region);

@@ -1,5 +1,5 @@
-//! A preview is a job that shows the first rows of a text before the text is submitted. Its id says what it is, so that each
-//! leader ends it. `slow/preview.rs` takes its effects out of the plan.
+//! A preview is a job that shows the first result rows of SQL before it is submitted. Its id marks it as a preview, so
+//! that any leader ends it. `slow/preview.rs` removes the side effects from its plan.
 
 use super::{Core, RequestId};
 use crate::meta::JobState;
@@ -9,7 +9,7 @@ use ef_proto::plan::OperatorKind;
 use ef_proto::rpc::Sample;
 use ef_proto::wire::generated::control::SubmitRequest;
 
-/// A preview ends after this time, which is enough for a window of a minute.
+/// Time limit of a preview, long enough for a one-minute window.
 const PREVIEW_MS: u64 = 150_000;
 
 const PREVIEWS_MAX: usize = 8;
@@ -27,7 +27,7 @@ impl Core {
         self.plan_submission(id, request, job)
     }
 
-    /// Ends a preview when each of its tables has its rows, or its time is over.
+    /// Ends a preview when each of its sinks has enough rows, or its time limit is reached.
     pub(super) fn end_preview(&mut self, id: &JobId, now: u64) {
         let (Some(run), Some(job)) = (self.runs.get(id).filter(|run| !run.is_over()), self.meta.jobs.get(id)) else {
             return;

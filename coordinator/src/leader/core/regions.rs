@@ -1,5 +1,5 @@
-//! A job's regions: taken over from an earlier leader, compared with the deployments that workers report, and restarted when a
-//! task or a worker is lost.
+//! A job's regions: taking them over from an earlier leader, reconciling them with the deployments that workers report,
+//! and restarting them when a task or a worker is lost.
 
 use super::models::Switch;
 use super::run::{
@@ -18,26 +18,27 @@ use rand::Rng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Interval of checkpoints unless `SET 'execution.checkpointing.interval'` says otherwise.
+/// The checkpoint interval if `execution.checkpointing.interval` is not set.
 const CHECKPOINT_INTERVAL_DEFAULT_MS: u64 = 10_000;
 
-/// Why regions start again.
+/// The reason why regions are restarted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Restart {
-    /// A failure, which the job's restart strategy counts. `blamed`: the job's text may be its cause.
+    /// A failure, which counts towards the job's restart strategy. `blamed` means that the job's SQL may be the cause.
     Failure { blamed: bool },
-    /// No task has failed; they start after so many milliseconds.
+    /// No task has failed; the regions restart after this many milliseconds.
     After(u64),
 }
 
 impl Core {
-    /// Starts to run a job: after its submission, after a change of its text, or when this process has become the leader.
+    /// Builds a job's in-memory state: after its submission, after a new revision, or when this process becomes the leader.
     pub(super) fn adopt(&mut self, id: &JobId, now: u64) {
         let Some(job) = self.meta.jobs.get(id) else { return };
         let parsed = Plan::decode(&job.plan).map_err(|error| error.message).and_then(|plan| {
             let config = JobConfig::parse(&plan.config).map_err(|error| error.to_string())?;
             let mut checkpoints = config.checkpoints.config(Some(CHECKPOINT_INTERVAL_DEFAULT_MS));
-            // An interval of 0 means no checkpoints. Sites would then never delete rows, and their logs would fill.
+            // A job with bridges needs checkpoints even if the interval is 0: without them sites never delete rows, and
+            // their logs fill up.
             if plan.operators.iter().any(|op| op.kind.is_bridge()) {
                 checkpoints.interval_ms.get_or_insert(CHECKPOINT_INTERVAL_DEFAULT_MS);
             }
@@ -45,7 +46,7 @@ impl Core {
         });
         let (plan, config, restarts) = match parsed {
             Ok(parsed) => parsed,
-            // The plan was checked at the submission: a newer version has written it.
+            // The plan was valid at submission, so a newer version of EdgeFlow must have written it.
             Err(error) => {
                 let reason = format!("its plan cannot be read: {error}");
                 let state = JobState::Failed;
@@ -57,7 +58,7 @@ impl Core {
         let old = self.runs.remove(id);
         let ran = old.iter().flat_map(|old| &old.regions).flat_map(|region| region.previous.clone());
         let previous: BTreeMap<SubtaskId, WorkerId> = ran.collect();
-        // Workers connect to a new leader within seconds. The heartbeat timeout has passed for those that do not.
+        // Workers connect to a new leader within seconds. Those that do not are given the heartbeat timeout.
         let by_ms = now + self.config.heartbeat_timeout_ms;
         let regions = (0..tasks.regions).map(|number| match job.regions.get(&number) {
             Some(deployed) => Region::deployed(id, number, deployed, by_ms),
@@ -105,7 +106,7 @@ impl Core {
             absences_noted: BTreeSet::new(),
             clocks: Clocks::default(),
             watch: standstill::resumed(job, now),
-            // Failures while no coordinator led do not count.
+            // Failures during the time without a leader do not count.
             obstacle_ms: now,
             sweep: Sweep { wanted: newest > Epoch(0), ..Sweep::default() },
             rates: Rates::default(),
@@ -135,12 +136,12 @@ impl Core {
         self.tell_models_of(id);
     }
 
-    /// Compares a worker's deployments with those that it should have. A missing one is sent again if its Deploy was lost;
-    /// otherwise its region has failed.
+    /// Compares a worker's deployments with those that it should have. A missing deployment is resent if its Deploy was
+    /// lost; otherwise its region has failed.
     pub(super) fn reconcile(&mut self, job: &JobId, worker: &WorkerId, boot: u64, held: &[Held], now: u64) {
         let Some(run) = self.runs.get(job) else { return };
         let restarted = format!("worker `{worker}` no longer runs its tasks: it was restarted");
-        let leaving = format!("tasks on worker `{worker}` are leaving");
+        let leaving = format!("tasks on worker `{worker}` are shutting down");
         let mut lost = Vec::new();
         let mut again = Vec::new();
         let mut there = Vec::new();
@@ -150,7 +151,7 @@ impl Core {
             };
             match held.iter().find(|held| held.deployment == *deployment).map(|held| held.phase) {
                 Some(Phase::Starting | Phase::Running) => there.push((number, deployment.clone())),
-                // An earlier leader has cancelled it, or it failed while no coordinator led.
+                // An earlier leader cancelled the deployment, or it failed while there was no leader.
                 Some(Phase::Leaving) => lost.push((number, &leaving)),
                 None if assignment.boot == Some(boot) && !assignment.running => again.push(number),
                 None => lost.push((number, &restarted)),
@@ -168,12 +169,12 @@ impl Core {
         }
     }
 
-    /// Repeats orders that a worker may have missed: completes the newest checkpoint, and aborts all others before the one in
-    /// flight.
+    /// Resends commands that a worker may have missed: completes the latest checkpoint, and aborts all others before
+    /// the in-flight one.
     fn catch_up(&mut self, job: &JobId, worker: &WorkerId, deployment: &DeploymentId) {
         let Some(run) = self.runs.get(job) else { return };
         let newest = self.meta.jobs.get(job).and_then(|job| job.newest()).map(|record| record.epoch);
-        // Every epoch below the one in flight, or every epoch so far.
+        // Abort every epoch before the in-flight one, or every epoch so far if none is in flight.
         let given_up = match run.machine.in_flight() {
             Some(epoch) => Epoch(epoch.0 - 1),
             None => run.machine.last(),
@@ -209,18 +210,20 @@ impl Core {
             let (state, reason) = (JobState::Running, String::new());
             self.propose(Command::State { job: job.clone(), at_ms: now, state, reason });
         }
-        // No checkpoint may be in flight when the plan changes. `end_trial` requests the first checkpoint of a text on trial.
+        // No checkpoint may be in flight when the plan changes. For a revision on trial, `end_trial` requests the first
+        // checkpoint.
         if !on_trial && self.runs.get(job).is_some_and(|run| !run.change.is_decided()) {
             self.step_machine(job, Step::Running, now);
         }
     }
 
-    /// Cancels a region's tasks. They start again from the newest completed checkpoint, after a delay.
+    /// Cancels a failed region's tasks. After a delay they restart from the latest completed checkpoint.
     pub(super) fn region_failed(&mut self, job: &JobId, number: u32, cause: String, now: u64) {
         self.regions_failed(job, &[number], cause, false, now);
     }
 
-    /// `blamed`: the job's text may be the cause. A text on trial is then given up, and the job returns to the text before.
+    /// Restarts failed regions. `blamed` means that the job's SQL may be the cause; a revision on trial is then rolled
+    /// back to the previous one.
     pub(super) fn regions_failed(&mut self, job: &JobId, numbers: &[u32], cause: String, blamed: bool, now: u64) {
         self.restart(job, numbers, cause, Restart::Failure { blamed }, now);
     }
@@ -230,7 +233,7 @@ impl Core {
         let chance: f64 = self.chance.random();
         let on_trial = self.meta.jobs.get(job).is_some_and(|job| job.before.is_some());
         let Some(run) = self.runs.get_mut(job).filter(|run| !run.is_over()) else { return };
-        // A checkpoint whose manifest is being written may end the trial.
+        // Do not roll back while a manifest is being written: that checkpoint may end the trial.
         let back = blamed && on_trial && !run.change.is_decided() && !run.machine.is_publishing();
         let all: Vec<u32> = (0..run.tasks.regions).collect();
         let numbers = if back { &all[..] } else { numbers };

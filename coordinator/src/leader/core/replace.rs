@@ -1,7 +1,8 @@
-//! Replaces the text of a job: the job keeps its id and its state, and gets the next revision. The new text is planned and
-//! compared with the newest checkpoint while the job runs on. Then it waits for a checkpoint like a rescale, and all regions are
-//! deployed anew from that. Until the new text has completed a checkpoint it is on trial: if its tasks report a failure, the job
-//! returns to the text before (`regions_failed`), from the checkpoint at which it was replaced, which is still the newest.
+//! Replaces a job's SQL: the job keeps its id and its state, and gets the next revision. The new SQL is planned and
+//! compared with the latest checkpoint while the job keeps running. It then waits for a checkpoint, like a rescale, and
+//! all regions are redeployed from that. The new revision is on trial until it completes a checkpoint: if its tasks
+//! report a failure, the job rolls back to the previous revision (`regions_failed`), from the checkpoint at which it
+//! was replaced, which is still the latest.
 
 use super::run::{ChangePhase, Suspension};
 use super::sites::show_part;
@@ -21,19 +22,19 @@ use ef_proto::wire::generated::control::{SubmitRequest, SubmitResponse};
 
 type Result<T> = std::result::Result<T, Error>;
 
-/// Time limit for sinks that the new text lacks to publish their last rows.
+/// Time limit for sinks that the new revision removes to commit their last rows.
 const PUBLISH_MS: u64 = 30_000;
 
-/// A new text runs for this long before its first checkpoint. By then its sinks have connected to their servers
-/// ([`plan::ON_TRIAL`]), and the servers have accepted or refused the first rows.
+/// How long a new revision runs before its first checkpoint. By then its sinks have connected to their servers
+/// ([`plan::ON_TRIAL`]), and the servers have accepted or rejected the first rows.
 const TRIAL_MS: u64 = 1_000;
 
-/// The states in which a job can get another text.
+/// The states in which a job's SQL can be replaced.
 const REPLACEABLE: [JobState; 4] = [JobState::Running, JobState::Deploying, JobState::Restarting, JobState::Pending];
 
 impl Core {
     fn replaceable(&self, named: &str) -> Result<&Job> {
-        let job = self.in_state(named, &REPLACEABLE, "replace the text of")?;
+        let job = self.in_state(named, &REPLACEABLE, "replace the SQL of")?;
         if self.runs.get(&job.id).is_some_and(|run| run.machine.is_ending()) {
             let message = format!("job `{}` is at its end: it has read all its inputs", job.name);
             return Err(Error::new(Code::Conflict, message));
@@ -44,7 +45,7 @@ impl Core {
     pub(super) fn replace_job(&mut self, id: RequestId, request: SubmitRequest) -> Result<()> {
         let job = self.replaceable(&request.replace)?;
         if request.part.is_none() {
-            self.check_own(job, "replace the text of")?;
+            self.check_own(job, "replace the SQL of")?;
         }
         let newest = job.newest().map(|record| record.epoch);
         if let Some(revision) = already(job, &request) {
@@ -68,7 +69,7 @@ impl Core {
         Ok(())
     }
 
-    /// The new text has been planned, and fits the job's state: proposes it.
+    /// Proposes a new revision that has been planned and is compatible with the job's state.
     pub(super) fn replace(
         &mut self,
         id: RequestId,
@@ -99,7 +100,7 @@ impl Core {
         Ok(())
     }
 
-    /// The job has another text, or the one before again: cancels all tasks, and starts from the newest checkpoint.
+    /// Cancels all tasks and restarts the job from the latest checkpoint, after a new revision or a rollback.
     pub(super) fn start_anew(&mut self, job: &JobId, now: u64) {
         self.broadcast(job, &rpc::Command::Cancel);
         self.adopt(job, now);
@@ -109,7 +110,8 @@ impl Core {
         self.schedule(now);
     }
 
-    /// A region is to start again. A text that waits for a checkpoint starts at once instead: it may repair the job.
+    /// Called when a region is about to restart. A revision that waits for a checkpoint is applied immediately instead,
+    /// since it may fix the job.
     pub(super) fn replace_broken(&mut self, job: &JobId, now: u64) {
         let publishes = self.runs.get(job).is_some_and(|run| run.change == ChangePhase::PublishesAfterRestart);
         let pending = self.meta.jobs.get(job).and_then(|job| job.pending.as_ref());
@@ -118,8 +120,8 @@ impl Core {
         }
     }
 
-    /// A checkpoint is recorded. Returns whether a change starts from it. A new text fitted when it was submitted, but the job
-    /// may have got state since that the text has no operator for.
+    /// Returns whether a pending change starts from the checkpoint that was just recorded. A new revision is checked
+    /// again, because since its submission the job may have gained state for which it has no operator.
     pub(super) fn starts_change(&mut self, job: &JobId, epoch: Epoch, now: u64) -> bool {
         let awaited = ChangePhase::AwaitsCheckpoint(epoch);
         let Some(run) = self.runs.get_mut(job).filter(|run| run.change == awaited) else { return false };
@@ -131,7 +133,7 @@ impl Core {
         let pending = meta.pending.as_ref();
         let Some((change, text)) = pending.and_then(|pending| Some((pending.rescale.as_ref()?, pending.text()?)))
         else {
-            // A job that is held may never start again, so its sinks publish first.
+            // A held (paused) job may never resume, so its sinks commit first.
             run.change = phase(meta.parts == Parts::Held);
             return true;
         };
@@ -142,12 +144,12 @@ impl Core {
         let manifest = run.manifest.clone();
         match plan {
             Ok(plan) => {
-                // Sinks that the new text lacks must publish the rows of this checkpoint before their tasks end.
+                // Sinks that the new revision removes must commit the rows of this checkpoint before their tasks end.
                 let goes =
                     |op: &plan::Operator| matches!(op.kind, OperatorKind::Sink(_)) && plan.operator(op.id).is_none();
                 run.change = phase(run.plan.operators.iter().any(goes));
                 if let Some(manifest) = manifest.filter(|_| plan.operators.is_empty()) {
-                    // A job without operators here takes no checkpoint, so this text has no trial.
+                    // A job without operators in this cluster takes no checkpoints, so the revision has no trial period.
                     self.note_new_text(job, epoch, &savepoint::mapping(&manifest, &plan), now);
                 }
                 true
@@ -160,12 +162,12 @@ impl Core {
         }
     }
 
-    /// Requests the checkpoint that ends the trial of a text.
+    /// Requests the checkpoint that ends a new revision's trial period.
     pub(super) fn end_trial(&mut self, id: &JobId, now: u64) {
         let (Some(run), Some(job)) = (self.runs.get_mut(id), self.meta.jobs.get(id)) else { return };
         let is_due = now >= job.since_ms.max(run.trial_requested_ms) + TRIAL_MS;
         let runs = matches!(job.state, JobState::Running | JobState::Stopping);
-        // A job that continues with the parts of an earlier one gets them with its first checkpoint.
+        // A job that takes over the site parts of an earlier job gets them with its first checkpoint.
         let waits = job.before.is_some() || job.parts == Parts::Claimed;
         if waits && runs && is_due && run.machine.in_flight().is_none() {
             run.trial_requested_ms = now;
@@ -176,7 +178,7 @@ impl Core {
         }
     }
 
-    /// All sinks have published the rows of all checkpoints up to this one.
+    /// Called when all sinks have committed the rows of all checkpoints up to `upto`.
     pub(super) fn published(&mut self, job: &JobId, upto: Epoch, now: u64) {
         let Some(run) = self.runs.get_mut(job) else { return };
         run.trace(|traces| traces.checkpoint_passed(upto, Traced::Commit, now));
@@ -193,7 +195,7 @@ impl Core {
         }
     }
 
-    /// Ends the wait for sinks that do not publish in time, because their server is away.
+    /// Stops waiting for sinks that have not committed in time because their server is unreachable.
     pub(super) fn end_publishing(&mut self, job: &JobId, now: u64) {
         let Some(run) = self.runs.get_mut(job) else { return };
         let ChangePhase::Publishes { epoch, until_ms } = run.change else { return };
@@ -203,8 +205,8 @@ impl Core {
         run.change = ChangePhase::Proceeds;
         let is_held = self.meta.jobs.get(job).is_some_and(|job| job.parts == Parts::Held);
         let (which, then) = match is_held {
-            true => ("sinks", "they do when the job goes on"),
-            false => ("sinks that the new text does not have", "the others are lost with them"),
+            true => ("sinks", "they do when the job resumes"),
+            false => ("sinks that the new revision does not have", "the others are lost with them"),
         };
         let message =
             format!("{which} have not published all rows of checkpoint {epoch} within {PUBLISH_MS} ms; {then}");
@@ -213,7 +215,7 @@ impl Core {
     }
 }
 
-/// The plan for workers: marked if the text is on trial, and with the sites whose rows its windows wait for.
+/// Builds the plan to send to workers: marked if the revision is on trial, and listing the sites whose rows its windows wait for.
 pub(super) fn plan_to_send(job: &Job, meta: &Meta) -> Vec<u8> {
     let on_trial = job.before.is_some();
     let Some(mut plan) = (on_trial || job.part.is_some()).then(|| Plan::decode(&job.plan).ok()).flatten() else {
@@ -233,7 +235,7 @@ pub(super) fn plan_to_send(job: &Job, meta: &Meta) -> Vec<u8> {
     plan.encode()
 }
 
-/// The revision of this text, if the job has it already or is about to get it.
+/// Returns the revision number if the job already has this SQL, or is about to get it.
 fn already(job: &Job, request: &SubmitRequest) -> Option<u32> {
     let pending = job.pending.as_ref();
     let text = pending.and_then(Pending::text).cloned().unwrap_or_else(|| job.text());
@@ -243,7 +245,7 @@ fn already(job: &Job, request: &SubmitRequest) -> Option<u32> {
     };
     let as_wide = request.parallelism.is_none_or(|wanted| parallelism == Some(wanted) && overrides.is_empty());
     let models = request.models.iter().map(|(path, model)| (path.clone(), hex::encode(model)));
-    // Another version of EdgeFlow may divide the same text in another way.
+    // Another version of EdgeFlow may split the same SQL across tiers differently.
     let part = match &request.part {
         None => text.part.as_ref().is_none_or(|part| part.version == VERSION),
         given => *given == text.part.as_ref().map(show_part),

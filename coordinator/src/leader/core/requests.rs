@@ -1,4 +1,4 @@
-//! Requests of the API: finds the job, checks the request, and either answers it or proposes a command.
+//! Handles API requests: finds the job, validates the request, and either replies or proposes a command.
 
 use super::run::Suspension;
 use super::{Core, Described, Effect, RequestId};
@@ -27,7 +27,8 @@ impl Core {
                 Ok(()) => return,
                 Err(error) => Err(error),
             },
-            // A program without a parent has no API. It asks only whether its leader leads, and for a last checkpoint.
+            // A standalone binary without a parent has no API. It only checks that its leader is ready, and requests a
+            // final checkpoint.
             Request::Suspend(request) => self.suspend(&request.job, now),
             _ => Ok(Response::Done),
         };
@@ -46,7 +47,7 @@ impl Core {
     fn try_request(&mut self, id: RequestId, request: Request, now: u64) -> Result<()> {
         self.check_caller()?;
         let response = match request {
-            // The next start of the process would not know the job.
+            // `efctl run` accepts no other jobs, because its next start would not know about them.
             Request::Submit(_) | Request::Preview(_) if self.config.alone => {
                 let message =
                     "this is `efctl run`, which runs the job of its file; submit to a coordinator or to `efctl serve`";
@@ -57,7 +58,7 @@ impl Core {
             Request::Submit(request) => return self.submit(id, request),
             Request::Preview(request) if CLUSTER => return self.preview(id, request),
             Request::Look(look) if CLUSTER => Response::Seen(Box::new(self.look(look, now)?)),
-            Request::Preview(_) | Request::Look(_) => return Err(Error::not_built("the web page")),
+            Request::Preview(_) | Request::Look(_) => return Err(Error::not_built("the web UI")),
             Request::Explain(request) => {
                 let cut = self.cut(&JobId("JOB".into()), None, None)?;
                 self.out.push(Effect::Explain { id, request, cut });
@@ -69,7 +70,7 @@ impl Core {
             Request::StopJob(request) => return self.stop_job(id, request, now),
             Request::CancelJob(request) => {
                 let job = match self.job(&request.job)? {
-                    // Its parts at sites are kept for a job that continues with them: this deletes them.
+                    // The job's site parts are retained for a successor job. Cancelling it deletes them.
                     job if job.state.has_ended() && job.parts == Parts::Held => job,
                     _ => self.live(&request.job)?,
                 };
@@ -177,7 +178,7 @@ impl Core {
         Ok(())
     }
 
-    /// Finds a job by id or by name: of several with one name the newest that has not ended, or else the newest.
+    /// Finds a job by id or name. Among jobs with the same name it prefers the newest active one, and otherwise the newest.
     pub(super) fn job(&self, named: &str) -> Result<&Job> {
         let seen = |job: &&Job| self.caller.sees(&job.name);
         if let Some(job) = self.meta.jobs.get(&JobId(named.to_string())).filter(seen) {
@@ -260,7 +261,7 @@ impl Core {
 
     fn stop_job(&mut self, id: RequestId, request: StopJobRequest, now: u64) -> Result<()> {
         let job = match self.job(&request.job)? {
-            // With --force a job that waits for its sites stops without them.
+            // With --force, a stopping job that waits for its sites stops without them.
             job if request.force
                 && job.state == JobState::Stopping
                 && job.told().is_some_and(|told| told.drain || told.stop) =>
@@ -279,7 +280,7 @@ impl Core {
         // A second --force does not wait for connected sites either.
         let alone = request.force && job.stopping.as_ref().is_some_and(|stopping| !stopping.waits);
         let mut lost = String::new();
-        // With a savepoint sites keep their rows, so they may be away.
+        // With a savepoint, sites retain their rows, so they may be offline.
         if request.drain || request.savepoint.is_none() {
             match self.check_sites_are_there(&job) {
                 _ if alone => lost = self.unsent(&job, false),
@@ -309,7 +310,7 @@ impl Core {
         if request.parallelism.is_none() && request.operators.is_empty() {
             return Err(Error::invalid("neither a parallelism nor an operator is given"));
         }
-        // The planner gets the ids of operators.
+        // Resolve operator names to ids for the planner.
         let plan = Plan::decode(&job.plan)?;
         let mut operators = BTreeMap::new();
         for (named, parallelism) in std::mem::take(&mut request.operators) {
@@ -325,7 +326,7 @@ impl Core {
                 _ => {
                     let ids: Vec<String> = found.iter().map(|op| op.id.to_string()).collect();
                     let message =
-                        format!("several operators are called `{named}`; take one of the ids {}", ids.join(", "));
+                        format!("several operators are called `{named}`; use one of the ids {}", ids.join(", "));
                     return Err(Error::invalid(message));
                 }
             }
@@ -336,8 +337,8 @@ impl Core {
         Ok(())
     }
 
-    /// Refuses a second change while one is pending: the regions that a change concerns are found by comparing its plan with the
-    /// present one.
+    /// Rejects a second change while one is pending, because the regions that a change affects are found by comparing
+    /// its plan with the current one.
     pub(super) fn check_not_changing(&self, job: &Job) -> Result<()> {
         if job.id.is_preview() {
             return Err(Error::new(Code::Conflict, format!("job `{}` is a preview, which cannot be changed", job.id)));
@@ -391,7 +392,7 @@ impl Core {
         };
         let mut regions: Vec<u32> =
             new.operators.iter().filter(changed).filter_map(|op| Some(tasks.of(op.id)?.region)).collect();
-        // The new plan may lack a local aggregation.
+        // Also restart the regions of removed operators: the new plan may have no local aggregation.
         let before = old.tasks();
         let gone = old.operators.iter().filter(|op| new.operator(op.id).is_none());
         regions.extend(gone.filter_map(|op| Some(before.of(op.id)?.region)));
@@ -495,7 +496,7 @@ impl Core {
         Ok(Response::Events { events, ended: job.state.has_ended() })
     }
 
-    /// The newest `most` lines above this number, the oldest first.
+    /// Returns the newest `most` log lines after sequence number `after`, oldest first.
     pub(super) fn logs(&self, job: &str, worker: &str, after: u64, most: usize) -> Result<Vec<LogLine>> {
         let job = self.job(job)?;
         if !worker.is_empty() {
@@ -503,7 +504,7 @@ impl Core {
         }
         let of = |line: &&(u64, WorkerId, ef_proto::rpc::LogLine)| {
             line.0 > after
-                // Lines without a job may name any job, so the caller needs a right to all jobs.
+                // Lines without a job id may mention any job, so the caller needs access to all jobs.
                 && line.2.job.as_ref().map_or(self.caller.jobs.is_empty(), |of| *of == job.id.0)
                 && (worker.is_empty() || line.1.0 == worker)
         };

@@ -1,5 +1,5 @@
-//! The leader's memory of one job: its regions, the checkpoint in flight, and how far a change or the end of the job has come.
-//! A new leader starts without it, and builds it again from the log and from what workers report.
+//! The leader's in-memory state of one job: its regions, the in-flight checkpoint, and the progress of a change or of
+//! the job's end. A new leader rebuilds it from the log and from the workers' reports.
 
 use super::models::Switch;
 use super::observe::Observed;
@@ -16,113 +16,114 @@ use ef_proto::wire::generated::control::{SlowestTask, TaskTime};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Checkpoints that `efctl get checkpoints` shows besides the retained ones.
+/// Number of recent checkpoints that `efctl get checkpoints` shows in addition to the retained ones.
 pub const HISTORY_MAX: usize = 50;
 
 pub struct Run {
-    /// The revision of the job's text that the plan was made from.
+    /// The job revision that the plan was created from.
     pub revision: u32,
     pub plan: Arc<Plan>,
     pub tasks: Tasks,
     pub config: Config,
     pub machine: Checkpoints,
     pub restarts: Restarts,
-    /// By number.
+    /// The regions, indexed by region number.
     pub regions: Vec<Region>,
-    /// How far the change has come that the log has as [`Job::pending`](crate::meta::Job::pending).
+    /// The progress of the change that the log stores as [`Job::pending`](crate::meta::Job::pending).
     pub change: ChangePhase,
     pub end: End,
     pub suspension: Suspension,
     pub switch: Switch,
     /// The manifest of the newest completed checkpoint.
     pub manifest: Option<Arc<Manifest>>,
-    /// A `Load` is under way.
+    /// A `Load` of the manifest is in flight.
     pub loading: bool,
-    /// After a failed `Load`, the next one starts at this time.
+    /// The earliest time to retry after a failed `Load`.
     pub load_at_ms: u64,
-    /// A `Deploy` has been proposed, which takes these slots: the next placement must not give them away again.
+    /// The slots taken by a proposed `Deploy`. The next placement must not assign them again.
     pub deploying: Option<BTreeMap<WorkerId, u32>>,
-    /// A `Rescale` has been proposed, perhaps while an earlier change waits for its checkpoint.
+    /// A `Rescale` has been proposed, possibly while an earlier change waits for its checkpoint.
     pub rescaling: bool,
     /// The reason for waiting that was last written to the job's events.
     pub reported_reason: String,
     pub in_flight: Option<InFlight>,
-    /// The log was asked to reserve the epochs up to this one.
+    /// The highest epoch that the log has been asked to reserve.
     pub reserving: Epoch,
     /// Savepoints that wait for a checkpoint to be triggered.
     pub savepoints: Vec<String>,
-    /// When a checkpoint was last requested to end the trial of a text, or for its parts at sites.
+    /// When a checkpoint was last requested to end a revision's trial, or to take over site parts.
     pub trial_requested_ms: u64,
     pub history: VecDeque<CheckpointView>,
     pub failed: u64,
     /// The newest counters of each subtask.
     pub loads: BTreeMap<SubtaskId, SubtaskLoad>,
-    /// Losses that subtasks had counted before they started again.
+    /// Losses that subtasks counted before they restarted.
     pub past: Counts,
-    /// What the thread of each task did between its last two heartbeats.
+    /// How each task's thread spent its time between its last two heartbeats.
     pub times: BTreeMap<SubtaskId, TaskTime>,
-    /// The slowest of the newest checkpoint that tasks have told of.
+    /// The slowest task in the latest checkpoint that tasks have reported on.
     pub slowest: Option<SlowestTask>,
-    /// What has been said of them, by the notices' keys.
+    /// Keys of the loss notices that have been recorded already.
     pub noted: BTreeSet<String>,
-    /// The newest notices about sites that are away.
+    /// The latest notices about offline sites.
     pub absences_noted: BTreeSet<String>,
-    /// Event time of its sources, and what it waits for.
+    /// The event time of the job's sources, and what holds it back.
     pub clocks: Clocks,
     pub watch: Watch,
-    /// When a task last reported an obstacle: a server, a disk or a log.
+    /// When a task last reported being blocked by a server, a disk or a log.
     pub obstacle_ms: u64,
     pub sweep: Sweep,
-    /// For rates: when and what was read and written then.
+    /// The row rates, and the counts and time that the next ones are computed from.
     pub rates: Rates,
     pub observed: Observed,
 }
 
-/// How a change reaches the tasks: another parallelism, another text, other workers, or a hold.
+/// The progress of a job change: a new parallelism, a new revision, other workers, or a hold (pause).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ChangePhase {
-    /// No change is pending, or the next checkpoint is still to be triggered for it.
+    /// No change is pending, or its checkpoint has not been triggered yet.
     #[default]
     None,
     /// The change starts from this checkpoint, which is in flight.
     AwaitsCheckpoint(Epoch),
-    /// The checkpoint is complete. Sinks that the change removes must publish its rows by `until_ms`.
+    /// The checkpoint is complete. Sinks that the change removes must commit its rows by `until_ms`.
     Publishes { epoch: Epoch, until_ms: u64 },
-    /// A region failed before those sinks had published. They publish after the restart, and the change waits for the next
-    /// checkpoint.
+    /// A region failed before the removed sinks had committed. They commit after the restart, and the change waits for
+    /// the next checkpoint.
     PublishesAfterRestart,
-    /// A `Proceed` or the way back to the text before has been proposed.
+    /// A `Proceed`, or a rollback to the previous revision, has been proposed.
     Proceeds,
 }
 
 impl ChangePhase {
-    /// Regions are about to be deployed anew: none is placed by the old plan any more, and no checkpoint is triggered.
+    /// Whether regions are about to be redeployed. If so, none is scheduled with the old plan and no checkpoint is triggered.
     pub fn is_decided(self) -> bool {
         matches!(self, ChangePhase::Publishes { .. } | ChangePhase::Proceeds)
     }
 }
 
-/// How the job ends.
+/// The progress of a job's end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum End {
     #[default]
     None,
-    /// The job is to stop. Its sites still send rows, and wait for checkpoints here; the last was requested at this time.
+    /// The job is stopping, but its sites are still sending rows and need checkpoints here. The last one was requested
+    /// at `requested_ms`.
     AwaitsSites { requested_ms: u64 },
-    /// Its sites have sent everything: the sources here may stop.
+    /// The job's sites have sent all rows, so the sources here may stop.
     SitesAreDone,
-    /// The end has been proposed, or is in the log. Events of its tasks change nothing any more.
+    /// The job's end has been proposed or committed. Events from its tasks are ignored.
     Decided,
 }
 
-/// How the process of `efctl run` ends: after one more checkpoint, from which the job can be resumed.
+/// The progress of suspending `efctl run`: the process exits after one more checkpoint, from which the job can be resumed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Suspension {
     #[default]
     None,
     /// The next checkpoint that is triggered is the last.
     AwaitsCheckpoint,
-    /// All sinks have published it.
+    /// All sinks have committed the last checkpoint.
     Published,
 }
 
@@ -135,7 +136,7 @@ pub struct Rates {
     pub out_per_second: u64,
 }
 
-/// When the store is cleaned up next.
+/// The schedule of garbage collection for a job's checkpoint files.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sweep {
     pub wanted: bool,
@@ -143,15 +144,15 @@ pub struct Sweep {
     pub last_ms: u64,
 }
 
-/// The checkpoint that the machine has triggered.
+/// A checkpoint that has been triggered and has not completed yet.
 pub struct InFlight {
     pub epoch: Epoch,
     pub cause: Cause,
     pub triggered_at_ms: u64,
-    /// Savepoints that become copies of it.
+    /// The savepoints that will be copied from this checkpoint.
     pub savepoints: Vec<String>,
     pub phase: CheckpointPhase,
-    /// The versions of models that its barrier carries, once that is sent.
+    /// The model versions that the checkpoint's barrier carries. Set when the barrier is sent.
     pub models: ef_proto::model::Assignment,
 }
 
@@ -160,7 +161,7 @@ impl InFlight {
         ef_proto::rpc::Command::Trigger { epoch: self.epoch, generation: self.models.generation }
     }
 
-    /// As the history shows it while it has stored nothing.
+    /// The checkpoint's history entry, with sizes of 0 because nothing is stored yet.
     pub fn view(&self, now: u64, result: Option<Result<(), String>>) -> CheckpointView {
         let InFlight { epoch, cause, triggered_at_ms, .. } = *self;
         let duration_ms = now.saturating_sub(triggered_at_ms);
@@ -169,11 +170,11 @@ impl InFlight {
 }
 
 pub enum CheckpointPhase {
-    /// The log has not reserved the epoch yet: no worker knows of the checkpoint.
+    /// The log has not reserved the epoch yet, so no worker knows about the checkpoint.
     AwaitsEpoch,
-    /// Workers take snapshots and upload them.
+    /// Workers are taking snapshots and uploading them.
     Collects,
-    /// All acks are in; the manifest is being written to the store.
+    /// All tasks have acknowledged; the manifest is being written to the store.
     Stores(Arc<Manifest>),
     /// The manifest is in the store; the log was asked to record the checkpoint.
     Records(Arc<Manifest>),
@@ -187,26 +188,26 @@ pub struct CheckpointView {
     pub duration_ms: u64,
     pub bytes: u64,
     pub new_bytes: u64,
-    /// None while it is in flight.
+    /// The outcome. None while the checkpoint is in flight.
     pub result: Option<Result<(), String>>,
 }
 
 pub struct Region {
     pub phase: RegionPhase,
     pub deployment: Option<DeploymentId>,
-    /// The progress of each of its workers.
+    /// The deployment's progress on each of the region's workers.
     pub workers: BTreeMap<WorkerId, Assignment>,
-    /// Where its tasks ran last.
+    /// The workers on which the region's tasks last ran.
     pub previous: BTreeMap<SubtaskId, WorkerId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RegionPhase {
-    /// Is to be placed, at this time or later.
+    /// The region waits to be scheduled, no earlier than `from_ms`.
     Waiting {
         from_ms: u64,
     },
-    /// Some workers have not reported Running. Those that are not connected must connect by `by_ms`.
+    /// Some workers have not reported Running yet. Disconnected ones must connect by `by_ms`.
     Deploying {
         by_ms: u64,
     },
@@ -215,7 +216,7 @@ pub enum RegionPhase {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Assignment {
-    /// The worker process that got the Deploy. None: an earlier leader sent it.
+    /// The boot id of the worker process that received the Deploy. None if an earlier leader sent it.
     pub boot: Option<u64>,
     pub running: bool,
 }
@@ -252,7 +253,7 @@ impl CheckpointPhase {
 }
 
 impl Run {
-    /// The end of the job has been proposed, or is in the log.
+    /// Whether the job's end has been proposed or committed.
     pub fn is_over(&self) -> bool {
         self.end == End::Decided
     }
@@ -261,14 +262,14 @@ impl Run {
         self.regions.iter().all(|region| region.phase == RegionPhase::Running)
     }
 
-    /// The subtasks of all operators, or of one region's.
+    /// The subtasks of all operators, or only those of one region.
     pub fn subtasks(&self, region: Option<u32>) -> BTreeSet<SubtaskId> {
         subtasks(&self.plan, |op| {
             region.is_none_or(|region| self.tasks.of(op).is_some_and(|task| task.region == region))
         })
     }
 
-    /// Whether the counters are of the present deployment or, once the job has ended, of its last one.
+    /// Whether the counters belong to the current deployment or, once the job has ended, to its last one.
     pub fn counts(&self, load: &SubtaskLoad) -> bool {
         let region = self.regions.get(load.deployment.region as usize);
         let known = self.loads.get(&load.subtask).map(|known| known.deployment.incarnation);
@@ -278,7 +279,7 @@ impl Run {
         })
     }
 
-    /// Rows that sources have read and that sinks have got, since the deployments.
+    /// Rows that the sources have read and that the sinks have received since they were deployed.
     pub fn rows(&self) -> (u64, u64) {
         let sum = |wanted: fn(&OperatorKind) -> bool| {
             let of = self.plan.operators.iter().filter(|op| wanted(&op.kind)).map(|op| op.id);
@@ -306,7 +307,7 @@ pub fn subtasks(plan: &Plan, of: impl Fn(OperatorId) -> bool) -> BTreeSet<Subtas
     operators.flat_map(|op| (0..op.parallelism).map(|index| SubtaskId { operator: op.id, index })).collect()
 }
 
-/// The subtasks that publish when a checkpoint is complete.
+/// The subtasks that commit output when a checkpoint completes.
 pub fn sinks(plan: &Plan) -> BTreeSet<SubtaskId> {
     let publishes = |kind: &OperatorKind| matches!(kind, OperatorKind::Sink(_)) || kind.publishes_models();
     subtasks(plan, |id| plan.operator(id).is_some_and(|op| publishes(&op.kind)))

@@ -1,5 +1,5 @@
-//! Savepoints: a checkpoint is taken, and kept until it has been copied to the user's directory. The copy does not need the job
-//! any more.
+//! Savepoints: a checkpoint is taken and retained until it has been copied to the user's directory. The copy is
+//! independent of the job.
 
 use super::{Core, Effect, RequestId};
 use crate::leader::mailbox::Response;
@@ -11,18 +11,18 @@ use ef_proto::wire::generated::control::{CreateSavepointRequest, DisposeSavepoin
 
 type Result<T> = std::result::Result<T, Error>;
 
-/// A stopped job cannot take another savepoint, so the copy is repeated for this long while the store is unavailable.
+/// A stopped job cannot take another savepoint, so the copy is retried for this long while the store is unavailable.
 const COPY_PATIENCE_MS: u64 = 60_000;
 const COPY_PAUSE_MS: u64 = 1_000;
 
 pub(super) struct FailedCopy {
     first_ms: u64,
-    /// None: a copy is under way.
+    /// When to retry. None while a copy is in progress.
     retry_ms: Option<u64>,
 }
 
 impl Core {
-    /// The path of a new savepoint: below the given directory, or that of the job, or of the cluster.
+    /// The path of a new savepoint: under the given directory, or else the job's savepoint directory, or else the cluster's.
     pub(super) fn savepoint_place(&self, job: &Job, directory: &str, id: &str) -> String {
         let configured = || {
             let plan = Plan::decode(&job.plan).ok()?;
@@ -65,7 +65,7 @@ impl Core {
         found.ok_or_else(|| Error::new(Code::NotFound, format!("there is no savepoint `{named}`")))
     }
 
-    /// The path of a known savepoint, or the path as it was given.
+    /// Resolves a known savepoint to its path. An unknown path is returned unchanged.
     pub(super) fn savepoint_path(&self, named: &str) -> Result<String> {
         match self.savepoint(named) {
             Ok(savepoint) if savepoint.state == SavepointState::Completed => Ok(savepoint.path.clone()),
@@ -73,7 +73,7 @@ impl Core {
                 let state = savepoint.state.name();
                 Err(Error::new(Code::Conflict, format!("savepoint `{named}` is {state}, and not COMPLETED")))
             }
-            // A savepoint at an unknown path may be of any job, so the caller needs a right to all jobs.
+            // A savepoint at an unknown path may belong to any job, so the caller needs access to all jobs.
             Err(_) if named.contains('/') && self.caller.jobs.is_empty() => Ok(named.to_string()),
             Err(error) => Err(error),
         }
@@ -98,7 +98,7 @@ impl Core {
         Ok(())
     }
 
-    /// Continues the savepoints that an earlier leader has begun.
+    /// Resumes the savepoints that an earlier leader started.
     pub(super) fn adopt_savepoints(&mut self, now: u64) {
         self.failed_copies.clear();
         let unfinished: Vec<(String, JobId, bool)> = self
@@ -117,7 +117,7 @@ impl Core {
         }
     }
 
-    /// A savepoint becomes a copy of the next checkpoint that is triggered.
+    /// Requests a checkpoint for a new savepoint, which will be a copy of it.
     pub(super) fn savepoint_created(&mut self, id: &str, job: &JobId, now: u64) {
         let Some(meta) = self.meta.jobs.get(job).filter(|job| !job.state.has_ended()) else {
             let reason = "the job has ended".to_string();
@@ -125,7 +125,7 @@ impl Core {
             return;
         };
         if meta.stopping.as_ref().is_some_and(|stopping| stopping.savepoint.as_deref() == Some(id)) {
-            return; // it becomes a copy of the last checkpoint
+            return; // this savepoint is copied from the stopping job's last checkpoint
         }
         if let Some(run) = self.runs.get_mut(job) {
             run.savepoints.push(id.to_string());
@@ -168,7 +168,7 @@ impl Core {
                 self.propose(Command::SavepointFailed { id, at_ms: now, reason: format!("{}; {kept}", error.message) })
             }
         };
-        // The checkpoint may be deleted now, if it is an old one.
+        // The copied checkpoint may now be deleted if it is no longer retained.
         if let Some(job) = job {
             self.sweep_soon(&job);
         }
@@ -193,7 +193,7 @@ impl Core {
         }
     }
 
-    /// Fails the savepoints that still waited for a checkpoint of a job that has ended.
+    /// Fails the savepoints that were still waiting for a checkpoint when their job ended.
     pub(super) fn savepoints_of_ended(&mut self, job: &JobId, now: u64) {
         let waiting: Vec<String> = self
             .meta

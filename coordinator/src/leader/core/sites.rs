@@ -1,5 +1,5 @@
-//! Sites: coordinators below this one. Each dials in, gets the list of jobs that it is to run, and reports their state. What it
-//! is to run follows from [`Meta`](crate::meta::Meta) alone.
+//! Sites: the child coordinators of this one. Each connects, receives the list of jobs to run, and reports their state.
+//! The list is derived from [`Meta`](crate::meta::Meta) alone.
 
 mod ends;
 mod links;
@@ -18,10 +18,10 @@ use std::collections::BTreeMap;
 
 type Result<T> = std::result::Result<T, Error>;
 
-/// A site is shown as CLONED for so long after another machine has dialled under its name.
+/// A site is shown as CLONED for this long after another machine has connected under its name.
 const CLONE_MS: u64 = 60_000;
 
-/// Sites dial within this time after the start of the coordinator.
+/// Sites are expected to connect within this time after the coordinator starts.
 const DIAL_MS: u64 = 60_000;
 
 #[derive(Default)]
@@ -29,32 +29,32 @@ pub struct Sites {
     known: BTreeMap<String, Known>,
     /// When this process became the leader.
     pub since_ms: u64,
-    /// Revisions of divided jobs that sites were last told of.
+    /// The revisions of multi-tier jobs that were last sent to sites.
     offered: Vec<SiteRevision>,
-    /// Deleted sites that workers were last told of.
+    /// The list of deleted sites that was last sent to workers.
     deleted: Vec<String>,
-    /// Whether workers were last told that all sites are away.
+    /// Whether workers were last notified that all sites are offline.
     all_away: bool,
 }
 
-/// A site that has dialled under this leader.
+/// A site that has connected to this leader.
 struct Known {
-    /// As the log has it, or is about to.
+    /// The site's record, as committed or proposed to the log.
     site: meta::Site,
     link: Option<Link>,
-    /// When it last dialled.
+    /// When the site last connected.
     linked_ms: u64,
     seen_ms: u64,
-    /// The list that was last sent on this link.
+    /// The job list that was last sent on this link.
     sent: Option<SiteWanted>,
-    /// Its last report.
+    /// The site's last report.
     state: Option<SiteState>,
-    /// When another machine dialled under this name.
+    /// When another machine last tried to connect under this name.
     refused_ms: Option<u64>,
 }
 
 impl Sites {
-    /// The jobs in a site's last report, and the free room on its disk.
+    /// The jobs in a site's last report, and its free disk space.
     fn last_report<'a>(&'a self, name: &str, remembered: &'a meta::Site) -> (&'a [SiteJob], u64) {
         match self.known.get(name).and_then(|known| known.state.as_ref()) {
             Some(state) => (&state.jobs, state.free_bytes),
@@ -94,7 +94,7 @@ impl Core {
 
     pub(super) fn list_sites(&self, now: u64) -> ListSitesResponse {
         let jobs = self.meta.jobs.values();
-        // Several jobs may have had the same parts: the job that has them now gives the name.
+        // Several jobs may have owned the same parts in turn. Use the name of the current owner.
         let jobs = jobs.clone().chain(jobs.filter(|job| job.offered().is_some()));
         let names = jobs.filter_map(|job| Some((&job.part.as_ref()?.job.0, &job.name)));
         let names: BTreeMap<&String, &String> = names.collect();
@@ -124,7 +124,7 @@ impl Core {
                 tier: site.tier.name().into(),
                 labels: site.labels.clone(),
                 version: site.version.clone(),
-                // A connected site where nothing changes reports seldom.
+                // A connected site counts as seen now, because it rarely reports while nothing changes.
                 seen_at_ms: match known {
                     Some(Known { link: Some(_), .. }) => now,
                     _ => self.seen_ms(name),
@@ -145,7 +145,7 @@ impl Core {
         let site = site.ok_or_else(|| {
             let above = self.meta.sites.iter().find(|(_, site)| site.sites.contains_key(&name));
             let message = match above {
-                Some((above, _)) => format!("site `{name}` is below site `{above}`: delete it there"),
+                Some((above, _)) => format!("site `{name}` is a child of site `{above}`: delete it there"),
                 None => format!("there is no site `{name}`"),
             };
             Error::new(Code::NotFound, message)
@@ -178,18 +178,19 @@ impl Core {
         self.sites.known.get(name).is_none_or(|known| known.link.is_none())
     }
 
-    /// Whether sites that were connected to an earlier leader may still be about to dial.
+    /// Whether sites that were connected to an earlier leader may still be reconnecting.
     pub(super) fn sites_may_dial(&self) -> bool {
         self.ticked_ms < self.sites.since_ms + DIAL_MS
     }
 
-    /// When a site that is away last reported.
+    /// When an offline site last reported.
     pub(super) fn seen_ms(&self, name: &str) -> u64 {
         let remembered = self.meta.sites.get(name).map_or(0, |site| site.seen_ms);
         self.sites.known.get(name).map_or(remembered, |known| known.seen_ms)
     }
 
-    /// The sites that run a part of this division, or have sites below them that do, with the last report on the part.
+    /// The sites that run a part of this multi-tier job, directly or through their child sites, each with its last
+    /// report on the part.
     fn sites_with<'a>(&'a self, part: &meta::Part) -> impl Iterator<Item = (&'a str, Option<&'a SiteJob>)> {
         let concerned = self.meta.sites.iter().filter(|(name, site)| part.concerns(name, site));
         concerned.map(|(name, site)| {
@@ -198,13 +199,13 @@ impl Core {
         })
     }
 
-    /// The sites that are to run parts of a job, each with its last report on the part.
+    /// The sites that should run parts of a job, each with its last report on the part.
     pub(super) fn parts_at_sites(&self, job: &Job) -> Vec<(&str, Option<&SiteJob>)> {
         let offered = job.offered().filter(|_| !job.state.has_ended());
         offered.map_or(Vec::new(), |(_, part)| self.sites_with(part).collect())
     }
 
-    /// How many sites are to run a job, and how many are connected and do.
+    /// How many sites should run a job, and how many of them are connected and running it.
     pub(super) fn sites_of(&self, job: &Job) -> (u32, u32) {
         let parts = self.parts_at_sites(job);
         let runs = |(name, reported): &&(&str, Option<&SiteJob>)| {

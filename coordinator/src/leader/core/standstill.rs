@@ -1,5 +1,5 @@
-//! Finds out once a second why a running job makes no progress: obstacles that its tasks report, checkpoints that do not
-//! complete, event time, and reports of sites on their parts. Only events are written to the log; a new leader looks again.
+//! Checks once a second why a running job is stalled: blocked tasks, checkpoints that do not complete, event time, and
+//! the reports of sites on their parts. Only the resulting events are written to the log; a new leader checks again.
 
 use super::Core;
 use super::run::{CheckpointPhase, End, InFlight, Run};
@@ -11,19 +11,19 @@ use ef_proto::standstill::{Kind, Standstill, Watch, at_sites, event_time, failur
 use ef_proto::wire::generated::control::SiteJob;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The kind of these events.
+/// The kind of job event that reports a stall.
 const WAIT: &str = "WAIT";
 
-/// Failing checkpoints count as a standstill after this time, or after three intervals if that is longer.
+/// Failing checkpoints count as a stall after this time, or after three checkpoint intervals if that is longer.
 const PATIENCE_MS: u64 = 10_000;
 
 /// A checkpoint counts as slow after this time, or after three times the duration of the slowest recent one if that is longer.
 const SLOW_MS: u64 = 8_000;
 
-/// At most this many operators that a checkpoint waits for are named.
+/// Maximum number of operators named in the message about a slow checkpoint.
 const NAMES_MAX: usize = 3;
 
-/// A site whose connection broke dials again within this time.
+/// A site whose connection broke is expected to reconnect within this time.
 const AGAIN_MS: u64 = 3_000;
 
 /// At most this many characters of a checkpoint's error are shown.
@@ -57,39 +57,39 @@ impl Core {
                 .or_else(|| event_time(&run.plan, &loads, &clocks, &sites, interval_ms, now))
                 .or_else(|| at_sites(&sites))
                 .or(away),
-            // The sources of a job that stops read nothing more.
+            // Ignore event time: the sources of a stopping job read no more rows.
             _ => here().or(unsent),
         };
         run.clocks = clocks;
         let Some(message) = run.watch.step(found, now) else { return };
-        // An earlier leader may have written the event.
+        // An earlier leader may have recorded this event already.
         let last = job.events.iter().rfind(|event| event.kind == WAIT);
         if last.is_none_or(|last| last.message != message) {
             self.propose(Command::Note { job: id.clone(), at_ms: now, kind: WAIT.into(), message });
         }
     }
 
-    /// Without room for the log no job can complete a checkpoint.
+    /// The stall caused by a full disk: no job can complete a checkpoint while the log cannot be written.
     pub(super) fn full_disk(&self, job: &Job) -> Option<Standstill> {
         let since_ms = self.full_ms.filter(|_| !job.is_held() && !job.state.has_ended())?;
         let text = format!("the disk of the data directory is full, since {}", since(since_ms));
         Some(Standstill::new(Kind::Disk, "log", text))
     }
 
-    /// Why parts of a job make no progress, by connected site.
+    /// The stall reason of the job's part at each connected site.
     fn reasons_at_sites(&self, job: &Job) -> BTreeMap<String, String> {
         let said = self.parts_at_sites(job).into_iter().filter(|(name, _)| !self.is_away(name));
         said.filter_map(|(name, said)| Some((name.to_string(), why(said?)?))).collect()
     }
 
-    /// A job that is to stop waits for sites that are away and have rows of it.
+    /// The stall of a stopping job that waits for offline sites that still hold its rows.
     fn sites_hold_rows(&self, job: &Job, now: u64) -> Option<Standstill> {
         let waits = self.runs.get(&job.id).is_some_and(|run| matches!(run.end, End::AwaitsSites { .. }));
         let is_away = waits && self.sending(job, now).iter().any(|(_, is_away)| *is_away);
         is_away.then(|| Standstill::new(Kind::Site, "unsent", job.reason.clone()))
     }
 
-    /// A job that reads nothing else gets no rows while all of its sites are away.
+    /// The stall of a job that reads only from sites while all of them are offline.
     fn all_sites_are_away(&self, job: &Job, now: u64) -> Option<Standstill> {
         let run = self.runs.get(&job.id).filter(|run| !run.plan.operators.is_empty())?;
         if self.sites_may_dial() || run.plan.operators.iter().any(reads_here) {
@@ -103,21 +103,21 @@ impl Core {
         let seen_ms = sites.iter().map(|(name, _)| self.seen_ms(name)).max()?;
         let since = (now.abs_diff(seen_ms) >= AGAIN_MS).then(|| since(seen_ms))?;
         let text = match sites.len() {
-            1 => format!("waits for site `{first}`, which is away since {since}"),
-            all => format!("waits for its {all} sites, which are all away since {since}"),
+            1 => format!("waits for site `{first}`, which is offline since {since}"),
+            all => format!("waits for its {all} sites, which are all offline since {since}"),
         };
         Some(Standstill::new(Kind::Site, "all", text))
     }
 }
 
-/// The standstill of a job under a new leader: an earlier one may have written its beginning, and not its end.
+/// Restores a job's stall state under a new leader: an earlier leader may have recorded the start of a stall but not its end.
 pub(super) fn resumed(job: &Job, now: u64) -> Watch {
-    // A standstill from before the job's present state may have ended with the state before.
+    // Ignore stalls from before the job entered its current state: they may have ended with the previous state.
     let last = job.events.iter().rfind(|event| event.kind == WAIT && event.at_ms >= job.since_ms);
     Watch::resumed(last.map(|event| (event.message.as_str(), event.at_ms)), now)
 }
 
-/// Why a part of a job at a site makes no progress.
+/// The stall reason of a job's part at a site.
 fn why(said: &SiteJob) -> Option<String> {
     match said.state.as_str() {
         "FAILED" => Some(format!("its part has failed: {}", said.reason)),
@@ -126,7 +126,7 @@ fn why(said: &SiteJob) -> Option<String> {
     }
 }
 
-/// Checkpoints that fail or do not end.
+/// The stall caused by checkpoints that fail or take too long.
 fn checkpoints(run: &Run, job: &Job, now: u64) -> Option<Standstill> {
     fail(run, job, now).or_else(|| takes_long(run, job, now))
 }
@@ -147,7 +147,7 @@ fn fail(run: &Run, job: &Job, now: u64) -> Option<Standstill> {
 fn takes_long(run: &Run, job: &Job, now: u64) -> Option<Standstill> {
     let InFlight { epoch, triggered_at_ms, phase, .. } = run.in_flight.as_ref()?;
     let completed = run.history.iter().filter(|view| view.result == Some(Ok(()))).map(|view| view.duration_ms);
-    // A new leader knows only the newest one.
+    // A new leader knows only the duration of the latest checkpoint.
     let newest = job.newest().map(|record| record.completed_at_ms.saturating_sub(record.triggered_at_ms));
     let usual_ms = completed.chain(newest).max().unwrap_or(0);
     if now.saturating_sub(run.obstacle_ms.max(*triggered_at_ms)) < SLOW_MS.max(3 * usual_ms) {

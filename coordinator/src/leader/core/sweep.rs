@@ -1,13 +1,14 @@
-//! When a job's unused objects in the store are deleted: after old checkpoints have left the log, and after the job's end.
+//! Schedules garbage collection (a sweep) of a job's unused objects in the store: after old checkpoints are removed
+//! from the log, and after the job ends.
 
 use super::{Core, Effect};
 use ef_proto::error::Error;
 use ef_proto::ids::JobId;
 
-/// Pause between the sweeps of two jobs that ended under an earlier leader.
+/// Interval between the sweeps of different jobs that ended under an earlier leader.
 const SWEEP_ENDED_MS: u64 = 100;
 
-/// Pause between two sweeps of a job. Each lists all of its objects.
+/// Minimum interval between two sweeps of a job, since each lists all of its objects.
 const SWEEP_MS: u64 = 5000;
 
 impl Core {
@@ -27,7 +28,7 @@ impl Core {
         self.sweep(job);
     }
 
-    /// Sweeps one of the jobs that ended under an earlier leader. There may be hundreds, so it takes one at a time.
+    /// Sweeps one of the jobs that ended under an earlier leader. There may be hundreds, so they are swept one at a time.
     pub(super) fn sweep_after_leaders(&mut self, now: u64) {
         if now.saturating_sub(self.swept_ms) >= SWEEP_ENDED_MS
             && let Some(job) = self.unswept.pop_first()
@@ -50,8 +51,8 @@ impl Core {
         self.out.push(Effect::Sweep { job: id.clone(), kept, last_completed });
     }
 
-    /// A sweep that failed is repeated. So is the sweep of an ended job that has deleted objects: late uploads may follow, and no
-    /// later checkpoint starts another sweep.
+    /// Handles the result of a sweep. A failed sweep is retried. So is an ended job's sweep that deleted objects,
+    /// because late uploads may follow and no later checkpoint triggers another sweep.
     pub(super) fn swept(&mut self, job: JobId, result: &Result<usize, Error>, now: u64) {
         let ended = self.meta.jobs.get(&job).is_some_and(|job| job.state.has_ended());
         let again = match result {

@@ -1,4 +1,4 @@
-//! What operators and the threads of tasks have counted, added up for people.
+//! Aggregates the counters of operators and task threads for display.
 
 use super::run::Run;
 use ef_proto::checkpoint::Manifest;
@@ -8,7 +8,7 @@ use ef_proto::rpc::SubtaskLoad;
 use ef_proto::wire::generated::control::{SlowestTask, TaskTime};
 
 impl Run {
-    /// Takes from a heartbeat what concerns a whole task. Its first operator tells it.
+    /// Updates the task-level metrics from a heartbeat. They are reported by the task's head operator.
     pub(super) fn hear_task(&mut self, load: &SubtaskLoad) {
         let before = self.loads.get(&load.subtask).map(|known| known.counts).unwrap_or_default();
         if let Some(time) = time(&before, &load.counts) {
@@ -30,21 +30,22 @@ impl Run {
         sum.only(|counter| counter.kind() != Kind::Checkpoint)
     }
 
-    /// The newest loads of all subtasks, or of those of one operator.
+    /// The latest metrics of all subtasks, or of one operator's subtasks.
     pub(super) fn loads_of(&self, operator: Option<OperatorId>) -> impl Iterator<Item = &SubtaskLoad> {
         let first = SubtaskId { operator: operator.unwrap_or(OperatorId(0)), index: 0 };
         let last = SubtaskId { operator: operator.unwrap_or(OperatorId(u64::MAX)), index: u32::MAX };
         self.loads.range(first..=last).map(|(_, load)| load)
     }
 
-    /// The time of the busiest task, of all or of those that begin with one operator.
+    /// The time breakdown of the busiest task, optionally among the tasks with the given head operator.
     pub(super) fn busiest(&self, operator: Option<OperatorId>) -> Option<TaskTime> {
         let times = self.times.iter().filter(|(task, _)| operator.is_none_or(|id| task.operator == id));
         times.map(|(_, time)| *time).max_by_key(|time| time.busy_ms)
     }
 }
 
-/// Milliseconds a second between two heartbeats. The parts fill all of the time, so that no clock is needed.
+/// Busy, idle and blocked milliseconds per second between two heartbeats. The three add up to the elapsed time, so no
+/// clock is needed.
 fn time(before: &Counts, now: &Counts) -> Option<TaskTime> {
     let spent = [Counter::Busy, Counter::Idle, Counter::Blocked].map(|part| now[part].saturating_sub(before[part]));
     let all = spent.iter().sum::<u64>();
@@ -52,7 +53,8 @@ fn time(before: &Counts, now: &Counts) -> Option<TaskTime> {
     (all > 0).then_some(TaskTime { busy_ms, idle_ms, blocked_ms })
 }
 
-/// The task of this load, if it took longer for the same checkpoint than the slowest so far, or tells of a newer one.
+/// Returns this subtask as the slowest task if it took longer for the same checkpoint than the slowest so far, or
+/// reports a newer checkpoint.
 fn slower(slowest: Option<&SlowestTask>, load: &SubtaskLoad) -> Option<SlowestTask> {
     let epoch = load.counts[Counter::Epoch];
     let parts = load.counts.only(|part| part.kind() == Kind::Checkpoint && part != Counter::Epoch);
@@ -63,7 +65,7 @@ fn slower(slowest: Option<&SlowestTask>, load: &SubtaskLoad) -> Option<SlowestTa
     ((epoch, took(&parts)) > known).then(task)
 }
 
-/// Bytes that a checkpoint holds of an operator.
+/// The size of an operator's state in a checkpoint, in bytes.
 pub(super) fn state_bytes(manifest: &Manifest, operator: OperatorId) -> u64 {
     let state = manifest.operators.iter().filter(|state| state.id == operator).flat_map(|state| &state.subtasks);
     state.map(|state| state.blob.len() as u64 + state.keyed.iter().map(|file| file.bytes).sum::<u64>()).sum()
@@ -85,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn slowest_task_is_that_of_the_newest_checkpoint() {
+    fn slowest_task_is_from_the_latest_checkpoint() {
         let deployment = DeploymentId { job: JobId("j".into()), region: 0, incarnation: Incarnation(1) };
         let load = |operator, epoch, upload| {
             let load = SubtaskLoad::new(deployment.clone(), SubtaskId { operator: OperatorId(operator), index: 0 });

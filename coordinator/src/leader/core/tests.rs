@@ -1,4 +1,4 @@
-//! The leader's rules on a scripted cluster: what they promise, one promise a test.
+//! Tests of the leader's state machine on a scripted cluster, one guarantee per test.
 
 mod checkpoints;
 mod parts;

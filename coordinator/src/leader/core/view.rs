@@ -1,4 +1,4 @@
-//! Jobs, checkpoints, savepoints and workers as the API shows them.
+//! Converts jobs, checkpoints, savepoints and workers to their API representation.
 
 use super::checkpoints::cause_name;
 use super::run::{CheckpointView, Run, Suspension};
@@ -18,24 +18,24 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The progress of a job, for `efctl run`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Progress {
-    /// None: it is not submitted yet.
+    /// The job's state. None if it has not been submitted yet.
     pub state: Option<JobState>,
     pub reason: String,
     pub restarts: u32,
-    /// Checkpoints since the start of the process.
+    /// Number of checkpoints completed since the process started.
     pub completed: u64,
     pub failed: u64,
-    /// The newest of those that have completed.
+    /// The latest completed checkpoint.
     pub last: Option<CheckpointRecord>,
-    /// All sinks have published the last checkpoint: the process may end.
+    /// All sinks have committed the last checkpoint, so the process may exit.
     pub suspended: bool,
     /// The error of the last checkpoint that failed.
     pub failure: String,
-    /// What the running job has been waiting for. Empty: nothing, or not for long.
+    /// The stall reason of the running job. Empty if it is not stalled, or only briefly.
     pub waits: String,
 }
 
-/// Why a job makes no progress.
+/// The kind of reason why a job makes no progress.
 fn waits(job: &meta::Job, stands: Option<&Standstill>) -> Option<Kind> {
     match job.state {
         _ if job.is_held() => None,
@@ -49,7 +49,7 @@ pub fn state_name(job: &meta::Job) -> &'static str {
     if job.is_held() { "STOPPED" } else { job.state.name() }
 }
 
-/// A job's description has this many events; `efctl events` shows all that are kept.
+/// Number of recent events in a job's description. `efctl events` shows all retained events.
 const RECENT: usize = 20;
 
 pub fn savepoint(savepoint: &meta::Savepoint) -> Savepoint {
@@ -100,7 +100,7 @@ impl Core {
         }
     }
 
-    /// The retained checkpoints of a job, ascending.
+    /// The retained checkpoints of a job, in ascending order.
     pub fn retained(&self, id: &JobId) -> Vec<Epoch> {
         self.runs.get(id).map(|run| run.machine.retained().collect()).unwrap_or_default()
     }
@@ -117,7 +117,7 @@ impl Core {
         ListJobsResponse { jobs }
     }
 
-    /// Why a job is in its state, and what it waits for.
+    /// The reason for a job's state, and the kind of stall, if any.
     pub(super) fn reason(&self, job: &meta::Job, run: Option<&Run>) -> (String, Option<Kind>) {
         let (stands, full) = (run.and_then(|run| run.watch.now()), self.full_disk(job));
         let stands = stands.into_iter().chain(&full).min_by_key(|stands| stands.kind);
@@ -258,7 +258,7 @@ impl Core {
         ListWorkersResponse { workers: self.workers.known.keys().map(show).collect() }
     }
 
-    /// The slots and the subtasks that jobs have on each worker.
+    /// The number of slots and subtasks that jobs use on each worker.
     pub(super) fn placed(&self) -> BTreeMap<&WorkerId, (u32, u32)> {
         let mut placed: BTreeMap<&WorkerId, (u32, u32)> = BTreeMap::new();
         for region in self.meta.jobs.values().filter(|job| !job.state.has_ended()).flat_map(|job| job.regions.values())
@@ -322,7 +322,7 @@ impl Core {
     }
 }
 
-/// The state that a site holds for a job, by operator. The parent reports what a new text would lose of it.
+/// Summarizes a site's state for a job, by operator, so that the parent can report what a new revision would drop.
 fn holdings(manifest: &Manifest) -> Holdings {
     let holding = |state: &OperatorState| {
         let holds = contents(state).as_ref().map(Into::into);

@@ -12,7 +12,7 @@ use ef_proto::plan::OperatorKind;
 use ef_proto::rpc::{Command, Event, Held, Hello, Load, LogLine, OrderBody, Report, SubtaskLoad};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Log lines kept for `efctl logs`, of all workers together.
+/// Number of log lines retained for `efctl logs`, across all workers.
 const LOG_LINES_MAX: usize = 20_000;
 
 /// A longer pause between two ticks means that this process was suspended.
@@ -21,7 +21,7 @@ const SLEEP_MS: u64 = 500;
 /// A lost worker is forgotten after this time.
 const FORGET_MS: u64 = 24 * 3_600_000;
 
-/// The log keeps this many characters of a task's error.
+/// Maximum number of characters of a task's error that are stored in the log.
 const CAUSE_CHARS_MAX: usize = 600;
 
 #[derive(Default)]
@@ -33,15 +33,15 @@ pub struct Workers {
 
 pub struct Worker {
     pub hello: Hello,
-    /// Its stream. None: it is not connected.
+    /// The worker's control stream. None if it is not connected.
     pub session: Option<SessionId>,
-    /// When it last reported.
+    /// When the worker last reported.
     pub seen_ms: u64,
-    /// It has reported nothing for the heartbeat timeout, and its tasks were given up.
+    /// The worker's heartbeat has timed out, and its tasks were declared failed.
     pub lost: bool,
     pub load: Load,
     pub loaded_ms: u64,
-    /// Rows that its sources read per second, between the last two heartbeats.
+    /// Rows per second that the worker's sources read between its last two heartbeats.
     pub rows_in_per_second: u64,
 }
 
@@ -55,11 +55,11 @@ impl Workers {
             && worker.session == Some(session)
         {
             worker.session = None;
-            worker.seen_ms = now; // the timeout starts here: the worker may connect again
+            worker.seen_ms = now; // the timeout starts now, so that the worker has time to reconnect
         }
     }
 
-    /// Ends all streams when a new leader begins.
+    /// Closes all worker streams when a new leader starts.
     pub fn forget_sessions(&mut self, out: &mut Vec<Effect>) {
         for worker in self.known.values_mut() {
             out.extend(worker.session.take().map(|session| Effect::Close { session }));
@@ -86,7 +86,7 @@ impl Workers {
 }
 
 impl Core {
-    /// The connected workers for the scheduler. `free_of`: the slots of these regions of a job count as free.
+    /// The connected workers, as the scheduler sees them. The slots of the regions in `free_of` count as free.
     pub(super) fn worker_views(&self, free_of: Option<(&JobId, &[u32])>) -> Vec<WorkerView> {
         let mut taken: BTreeMap<&WorkerId, u32> = BTreeMap::new();
         for job in self.meta.jobs.values().filter(|job| !job.state.has_ended()) {
@@ -128,7 +128,8 @@ impl Core {
             return self.turn_away(id, session, term, error);
         }
         if hello.term > term {
-            // This coordinator was restored from a backup. The worker connects again, and gets a higher term then.
+            // The worker's term is higher, so this coordinator was restored from a backup. Raise the term; the worker
+            // gets it when it reconnects.
             self.propose(crate::meta::Command::TermsAbove(hello.term));
             self.out.push(Effect::Close { session });
             return;
@@ -186,10 +187,10 @@ impl Core {
         workers.iter().for_each(|worker| self.welcome(worker));
     }
 
-    /// Cancels tasks of ended jobs and of replaced deployments.
+    /// Cancels a worker's tasks of ended jobs and of superseded deployments.
     fn cancel_unwanted(&mut self, worker: &WorkerId, held: &[Held]) {
         for Held { deployment, .. } in held {
-            // Also one that is leaving: a worker keeps a failed deployment until it is cancelled.
+            // This includes deployments that are shutting down: a worker keeps a failed deployment until it is cancelled.
             if !self.is_wanted(deployment, worker) {
                 let job = self.meta.jobs.get(&deployment.job).filter(|job| deployment.incarnation <= job.incarnation);
                 let is_over = job.is_some_and(|job| job.abandoned) && !self.config.alone;
@@ -215,7 +216,7 @@ impl Core {
         }
         known.seen_ms = now;
         match report {
-            // Handled when the stream began.
+            // The Hello was already handled when the stream opened.
             Report::Hello(_) => {}
             Report::Heartbeat(load) => self.heartbeat(&worker, load, now),
             Report::Log { lines, lost } => self.workers.log(&worker, lines, lost),
@@ -246,7 +247,8 @@ impl Core {
         (known.load, known.loaded_ms) = (load, now);
     }
 
-    /// If this process was suspended, extends every worker's deadline by that time: heartbeats may still be in the mailbox.
+    /// If this process was suspended, extends every worker's heartbeat deadline by that time, because heartbeats may
+    /// still be in the mailbox.
     pub(super) fn allow_for_sleep(&mut self, now: u64) {
         let slept = now.saturating_sub(self.ticked_ms);
         if self.ticked_ms > 0 && slept > SLEEP_MS {
@@ -296,7 +298,7 @@ impl Core {
         let current = region.is_some_and(|region| {
             region.deployment.as_ref() == Some(deployment) && region.workers.contains_key(worker)
         });
-        // Cancels the tasks of an old deployment, unless they have ended already.
+        // Cancel the tasks of an old deployment, unless they have ended already.
         let leaving = matches!(event, Event::Stopped | Event::Failed { .. });
         if !current && (leaving || !self.config.skip_fence) {
             if !leaving {
@@ -307,7 +309,7 @@ impl Core {
         self.current_event(worker, deployment, event, now);
     }
 
-    /// Takes an event of a region's present deployment.
+    /// Handles an event of a region's current deployment.
     pub(super) fn current_event(&mut self, worker: &WorkerId, deployment: &DeploymentId, event: Event, now: u64) {
         let job = &deployment.job;
         let step = match event {
@@ -345,7 +347,7 @@ impl Core {
     }
 }
 
-/// Shortens a cause for the log and for tables. The worker's log has all of it.
+/// Truncates a failure cause for the replicated log and for tables. The worker's own log has the full text.
 pub(super) fn cut(message: &str) -> String {
     let kept: String = message.chars().take(CAUSE_CHARS_MAX).collect();
     if kept.len() < message.len() { format!("{kept}…") } else { kept }

@@ -1,4 +1,4 @@
-//! The planner of this process, for a text whose files are on another machine.
+//! Plans SQL in this process, although the files that it refers to are on another machine.
 
 use crate::planner::{self, ModelInspector, Planned};
 use ef_proto::error::{Code, Error};
@@ -7,7 +7,7 @@ use ef_proto::schema::Schema;
 use ef_proto::wire::generated::control::PlanRequest;
 use std::collections::BTreeMap;
 
-/// The planner recurses and takes its time: it does not run on the runtime's threads.
+/// Plans on a blocking thread, because the planner is slow and deeply recursive.
 pub async fn plan_here(PlanRequest { sql, vars, models, options }: PlanRequest) -> Result<Planned, Error> {
     let options = serde_json::from_str(&options).map_err(|e| Error::invalid(format!("the planner's options: {e}")))?;
     let work =
@@ -15,8 +15,7 @@ pub async fn plan_here(PlanRequest { sql, vars, models, options }: PlanRequest) 
     tokio::task::spawn_blocking(work).await.map_err(|e| Error::new(Code::Internal, format!("planning: {e}")))?
 }
 
-/// What the submitter's inference runtime said of its model files, and what its descriptor files hold: this process has
-/// neither.
+/// The model metadata and descriptor contents that the submitter sent along, since this process has no access to the files.
 struct Models(BTreeMap<String, Vec<u8>>);
 
 impl ModelInspector for Models {

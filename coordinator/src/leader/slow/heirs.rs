@@ -1,13 +1,14 @@
-//! Operators of a new text that take over the state of the text before.
+//! Finds the operators of a new revision that take over state from the previous one.
 
 use super::Source;
 use crate::planner::{self, PlanOptions, Planned};
 use ef_proto::plan::{Heir, Plan};
 
-/// Operators of a new text that go on with state of the old one. `before`: the plan that runs by the old text; it may itself go
-/// on with state of an older one, which is all that there is until its first checkpoint.
+/// Returns the operators of a new revision that take over state from the old one. `before` is the running plan of the
+/// old revision. It may itself have taken over state from an older revision, which is the only state that exists until
+/// its first checkpoint.
 pub async fn heirs(old: &Source, before: Option<&Plan>, options: &PlanOptions, new: &Planned) -> Vec<Heir> {
-    // This version may no longer accept the old text, which must not keep it from being replaced.
+    // This version may no longer accept the old SQL, which must not prevent replacing it.
     let Ok(old) = old.plan(options.clone()).await else { return Vec::new() };
     let mut heirs = planner::heirs(&old, new);
     let older =

@@ -1,5 +1,4 @@
-//! How a text is divided among this coordinator and its sites: what is remembered of it, and the plan of each place for people
-//! to read.
+//! Splits a job between this coordinator and its sites: what is stored about the split, and each location's plan for display.
 
 use super::{Result, Source};
 use crate::leader::planning::Planner;
@@ -16,20 +15,20 @@ use ef_proto::schema::{Field, Schema};
 use ef_proto::wire::generated::control::{self, SiteJob, StateMapping};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Sites named in a heading; more are counted.
+/// Maximum number of sites named in a heading; the rest are only counted.
 const NAMED_MAX: usize = 3;
 
 #[derive(Clone, Debug)]
 pub struct Division {
     pub cut: Cut,
     pub sites: BTreeMap<String, Site>,
-    /// The job whose parts at the sites go on.
+    /// The predecessor job whose site parts are taken over.
     pub before: Option<Job>,
     pub planner: Planner,
 }
 
-/// What is remembered of the division. None: all of the text is run here. `given`: by the coordinator above, which reads what
-/// this place sends.
+/// Builds the record of how a job is split. None if all of it runs here. `given` is the split sent by the parent
+/// coordinator, which reads this site's rows.
 pub async fn part(
     text: &Source,
     division: Option<&Division>,
@@ -54,8 +53,9 @@ pub async fn part(
     };
     if ![0, fingerprint].contains(&bridges) {
         return Err(Error::invalid(format!(
-            "this site has EdgeFlow {VERSION} and would send other streams than the coordinator above it reads, which has planned \
-             this text with {version}; update the older one, then submit the text there again"
+            "this site has EdgeFlow {VERSION} and would send other streams than its parent coordinator \
+             reads, which has planned this SQL with {version}; update the older one, then submit the SQL \
+             there again"
         )));
     }
     let (continued, columns) = (cut.continued.clone(), cut.columns.clone());
@@ -76,7 +76,7 @@ pub async fn part(
     Ok(Some(part))
 }
 
-/// A label that an option of a table names.
+/// A site label that a table option refers to.
 struct Want {
     place: Constraint,
     table: String,
@@ -85,7 +85,7 @@ struct Want {
 }
 
 impl Want {
-    /// Which sites of the table do not have the label.
+    /// Returns a notice that names the table's sites that lack the label, if any do.
     fn lacking(&self, sites: &BTreeMap<String, Site>) -> Option<String> {
         let Want { place, table, option, label } = self;
         let lacks = |(name, tier, labels): &(&String, Tier, &BTreeMap<String, String>)| {
@@ -101,27 +101,27 @@ impl Want {
     }
 }
 
-/// The first names, and how many there are more.
+/// Lists the first few names and counts the rest.
 fn few(names: &[&str]) -> String {
     let more = names.len().saturating_sub(NAMED_MAX);
     let named = names[..names.len() - more].join(", ");
     if more > 0 { format!("{named} and {more} more") } else { named }
 }
 
-/// Where parts of a text run below this place, and the labels that their tables name.
+/// Returns the locations in lower tiers where parts of the job run, and the labels that their tables refer to.
 async fn places(text: &Source, cut: &Cut, tiers: &[Tier]) -> Result<(Vec<Constraint>, Vec<Want>)> {
     let mut places = Vec::new();
     if tiers.first().is_none_or(|lowest| *lowest >= cut.here) {
         return Ok((places, Vec::new()));
     }
-    // The plan of the whole text names all of them, and perhaps some that run nothing when the text is divided.
+    // The unsplit plan names all locations, and possibly some that run nothing once the job is split.
     let whole = text.plan(PlanOptions::default()).await?.plan;
     let mut wants = Vec::new();
     for (op, given) in whole.given.iter().filter_map(|given| Some((whole.operator(given.operator)?, given))) {
         if op.constraint.tier.is_none_or(|tier| tier >= cut.here) {
             continue;
         }
-        // Each site has a name.
+        // Skip the site name, which every site has.
         let labels = given.labels().into_iter().filter(|(label, _)| *label != SITE);
         wants.extend(labels.map(|(label, option)| Want {
             place: op.constraint.clone(),
@@ -139,7 +139,7 @@ async fn places(text: &Source, cut: &Cut, tiers: &[Tier]) -> Result<(Vec<Constra
     Ok((places, wants))
 }
 
-/// The plan of a site that this place names.
+/// The plan of a site that matches this placement constraint.
 async fn plan_at(text: &Source, place: &Constraint, cut: &Cut) -> Result<Plan> {
     Ok(planned_at(text, place, cut).await?.plan)
 }
@@ -151,15 +151,15 @@ async fn planned_at(text: &Source, place: &Constraint, cut: &Cut) -> Result<Plan
     text.plan(PlanOptions { cut, ..PlanOptions::default() }).await
 }
 
-/// Operators of the text before at the sites of each place, and who goes on with their state. None: nobody does. Those that stay
-/// as they are are left out.
+/// For each placement constraint, the previous revision's site operators that change, each with the operator that takes
+/// over its state, if any. Unchanged operators are omitted.
 pub type Left = Vec<(Constraint, Vec<(Operator, Option<Heir>)>)>;
 
-/// Plans decide, since a site may be away.
+/// Finds the site operators that a new revision changes. Compares plans instead of asking the sites, which may be offline.
 pub async fn left(old: &Source, new: &Source, part: &Part, cut: &Cut) -> Result<Left> {
     let mut left = Left::new();
     for place in &part.places {
-        // This version may no longer accept the old text, which must not keep it from being replaced.
+        // This version may no longer accept the old SQL, which must not prevent replacing it.
         let Ok(before) = planned_at(old, place, cut).await else { return Ok(Left::new()) };
         let after = planned_at(new, place, cut).await?;
         let heirs = planner::heirs(&before, &after);
@@ -174,14 +174,14 @@ pub async fn left(old: &Source, new: &Source, part: &Part, cut: &Cut) -> Result<
     Ok(left)
 }
 
-/// Its rows may wait at the site.
+/// Whether the operator is a bridge sink, whose rows may be buffered at the site.
 fn sends_up(op: &Operator) -> bool {
     matches!(&op.kind, OperatorKind::Sink(sink) if matches!(sink.connector, SinkConnector::Bridge(_)))
 }
 
-/// Refuses a text that would lose state of sites.
+/// Rejects a revision that would drop operator state at sites.
 pub fn check_state(left: &Left) -> Result<()> {
-    // Rows that wait are looked at by `check_tables`.
+    // Buffered rows are checked separately, by `check_tables`.
     let lost = left.iter().flat_map(|(_, left)| left).filter(|(op, heir)| heir.is_none() && !sends_up(op));
     let lost: BTreeSet<String> = lost.map(|(op, _)| format!("`{}` ({})", op.name, op.id)).collect();
     if lost.is_empty() {
@@ -189,13 +189,13 @@ pub fn check_state(left: &Left) -> Result<()> {
     }
     let lost: Vec<String> = lost.into_iter().collect();
     Err(Error::invalid(format!(
-        "sites hold state of operators that the new text does not have there: {}; keep that part of the text as it was, or \
-         leave that state behind with --allow-non-restored-state",
+        "sites hold state of operators that the new revision does not have there: {}; keep that part of the \
+         SQL as it was, or leave that state behind with --allow-non-restored-state",
         lost.join(", ")
     )))
 }
 
-/// What each site has said last of state that it loses, or that others go on with.
+/// The state that each site would lose or hand over to another operator, according to its last report.
 pub fn at_sites(left: &Left, division: &Division) -> Vec<StateMapping> {
     let Division { cut, sites, .. } = division;
     let mut lost: BTreeMap<(&str, OperatorId), StateMapping> = BTreeMap::new();
@@ -223,10 +223,10 @@ pub fn at_sites(left: &Left, division: &Division) -> Vec<StateMapping> {
     lost.into_values().collect()
 }
 
-/// What an operator holds at a site. None: nothing that people would miss.
+/// The state that an operator holds at a site. None if there is nothing that users would miss.
 fn held(said: &SiteJob, op: &Operator) -> Option<Contents> {
     let Some(holdings) = &said.holdings else {
-        // A site with an older version counts only rows that wait.
+        // A site with an older version reports only its buffered rows.
         let rows = said.backlog.filter(|_| sends_up(op)).map_or(0, |backlog| backlog.rows);
         let contents = Contents { rows, at_least: op.kind.has_state(), ..Contents::default() };
         return Some(contents).filter(|contents| !contents.is_empty());
@@ -235,10 +235,11 @@ fn held(said: &SiteJob, op: &Operator) -> Option<Contents> {
     holding.holds.map(Contents::from)
 }
 
-/// Lets bridges of a new text go on with rows of the old one, which may wait at sites. Returns the old one's bridges.
+/// Maps a new revision's bridges to those of the old one, so that rows buffered at sites still arrive. Returns the old
+/// revision's bridges.
 pub async fn go_on(old: &Source, new: &Source, cut: &mut Cut) -> Result<Bridges> {
     let options = PlanOptions { cut: Some(cut.clone()), ..PlanOptions::default() };
-    // This version may no longer accept the old text, which must not keep it from being replaced.
+    // This version may no longer accept the old SQL, which must not prevent replacing it.
     let Ok(old) = old.plan(options.clone()).await else { return Ok(Bridges::new()) };
     let new = new.plan(options).await?;
     let (heirs, columns) = planner::go_on(&old.meanings, &new.meanings, &cut.columns);
@@ -248,9 +249,9 @@ pub async fn go_on(old: &Source, new: &Source, cut: &mut Cut) -> Result<Bridges>
     Ok(old)
 }
 
-/// As [`go_on`] at a device, whose program may bring a text that the coordinators above do not have. They read its rows as they
-/// read those of an older text, so it must send the same streams, with a value for each column. `runs`: the part of the old text.
-/// `wanted`: that of the parent; its fingerprint is taken out for such a text.
+/// Like [`go_on`], but on a device, whose binary may bring SQL that its ancestors do not have. They read its rows as
+/// rows of an older revision, so it must send the same streams, with a value for each column. `runs` is the old
+/// revision's part. `wanted` is the parent's part; its fingerprint is cleared for such SQL.
 pub async fn keep_streams(
     old: &Source,
     new: &Source,
@@ -272,15 +273,15 @@ pub async fn keep_streams(
         |(was, is): (&Bridge, &Bridge)| has_all(&was.columns, &is.columns) && has_all(&is.columns, &was.columns);
     if !before.keys().eq(now.keys()) || !before.values().zip(now.values()).all(alike) {
         return Err(Error::invalid(
-            "the new text would send other columns or streams than the job above reads; change the job there, with `efctl \
-             submit --replace`",
+            "the new SQL would send other columns or streams than the parent's job reads; change the job \
+             there, with `efctl submit --replace`",
         ));
     }
     wanted.bridges = 0;
     Ok(before)
 }
 
-/// Refuses a text that would give rows which wait at sites to some of their tables alone.
+/// Rejects a revision that would deliver rows buffered at sites to only some of their target tables.
 pub fn check_tables(old: &Bridges, new: &Bridges) -> Result<()> {
     let both = old.iter().filter_map(|(id, bridge)| Some((bridge, new.get(id)?)));
     let Some((split, _)) = both.into_iter().find(|(one, other)| !bridges::goes_on((old, one), (new, other))) else {
@@ -293,8 +294,8 @@ pub fn check_tables(old: &Bridges, new: &Bridges) -> Result<()> {
     )))
 }
 
-/// Refuses a text with a column that rows of the old one have no value for, where a table refuses NULL: all that waits at sites
-/// would go on waiting.
+/// Rejects a revision that adds a NOT NULL column for which rows of the old revision have no value: all rows buffered
+/// at sites would be stuck.
 pub fn check_columns(old: &Bridges, new: &Bridges) -> Result<()> {
     for (new, old) in new.iter().filter_map(|(id, new)| Some((new, old.get(id)?))) {
         let lacks = |column: &&Field| !column.nullable && sent_as(column, &old.columns).is_none();
@@ -303,15 +304,16 @@ pub fn check_columns(old: &Bridges, new: &Bridges) -> Result<()> {
             let (made_of, becomes) = crossing(&column.name);
             let name = if becomes.is_empty() { made_of.to_owned() } else { becomes.join("`, `") };
             return Err(Error::invalid(format!(
-                "`{name}` is NOT NULL, and rows that wait at sites have no value for it: the text before has made them. Leave out NOT \
-                 NULL until they have arrived, or drop them with SET 'table.exec.sink.not-null-enforcer' = 'DROP'"
+                "`{name}` is NOT NULL, and rows that wait at sites have no value for it: the previous \
+                 revision has produced them. Leave out NOT NULL until they have arrived, or drop them with \
+                 SET 'table.exec.sink.not-null-enforcer' = 'DROP'"
             )));
         }
     }
     Ok(())
 }
 
-/// The plan of each place, from below. Sites that the same tables name have the same.
+/// Renders the plan of each location, lowest tier first. Sites that match the same tables share one plan.
 pub async fn show(
     text: &Source,
     options: &PlanOptions,
@@ -330,7 +332,7 @@ pub async fn show(
         }
     }
     let mut plans = Vec::new();
-    // Sites below others, and sites that have not dialled yet, are in no group: each gets a plan of its own.
+    // Indirect child sites, and sites that have not connected yet, are in no group: each constraint gets its own plan.
     for place in part.places.iter().filter(|place| !groups.keys().any(|(_, known)| known.contains(place))) {
         plans.push((place.to_string(), plan_at(text, place, cut).await?));
     }

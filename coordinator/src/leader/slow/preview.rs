@@ -1,5 +1,5 @@
-//! Takes all effects on other systems out of the plan of a preview: it writes no table, publishes no model, commits no
-//! offset, and takes no message away from another client.
+//! Removes all external side effects from a preview's plan: it writes no table, publishes no model, commits no offset,
+//! and consumes no message meant for another client.
 
 use super::Result;
 use crate::planner::Planned;
@@ -8,12 +8,12 @@ use ef_proto::error::Error;
 use ef_proto::plan::{OperatorKind, Sink};
 use std::collections::BTreeMap;
 
-/// The broker forgets the session of a preview that was killed after this time.
+/// MQTT session expiry, after which the broker forgets a preview that was killed.
 const SESSION_MS: u64 = 60_000;
 
-/// Sites plan a text themselves, and would write its tables.
+/// The error for a preview with tables at sites: sites plan the SQL themselves and would write to its sinks.
 pub fn at_sites() -> Error {
-    Error::invalid("a preview has only tables of this place; look at the tables of a site on the page of that site")
+    Error::invalid("a preview has only tables of this cluster; preview the tables of a site in the web UI of that site")
 }
 
 pub fn harmless(Planned { plan, bridges, .. }: &mut Planned) -> Result<()> {
@@ -38,10 +38,10 @@ pub fn harmless(Planned { plan, bridges, .. }: &mut Planned) -> Result<()> {
             _ => {}
         }
     }
-    plan.validate().map_err(|error| Error::invalid(format!("this text has no preview: {error}")))
+    plan.validate().map_err(|error| Error::invalid(format!("this SQL has no preview: {error}")))
 }
 
-/// Makes a source read by itself, outside of any group or session.
+/// Makes a source read independently, outside any consumer group or shared session.
 fn alone(table: &str, connector: &mut SourceConnector, options: &mut BTreeMap<String, String>) -> Result<()> {
     match connector {
         SourceConnector::Kafka(kafka) => {
@@ -70,7 +70,7 @@ fn alone(table: &str, connector: &mut SourceConnector, options: &mut BTreeMap<St
                 "table `{table}` has no preview: a bridge gives its rows to one reader"
             )));
         }
-        // These only read.
+        // Reading from these sources has no side effects.
         SourceConnector::Filesystem(_)
         | SourceConnector::Datagen(_)
         | SourceConnector::Nexmark(_)
@@ -87,7 +87,7 @@ mod tests {
     use ef_proto::wire::generated::control::PlanRequest;
 
     #[tokio::test]
-    async fn preview_of_kafka_has_no_group_also_where_a_worker_fills_in_the_options() {
+    async fn kafka_preview_has_no_group_even_after_a_worker_reparses_the_options() {
         for topic in ["in", "${site:line}"] {
             let table = |name: &str| {
                 format!(

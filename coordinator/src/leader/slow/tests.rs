@@ -1,4 +1,4 @@
-//! Another text for a job: what it keeps of the job, and what is refused before anything stops.
+//! Tests of replacing a job's SQL: what the job keeps, and what is rejected before anything stops.
 
 use super::*;
 use crate::meta::{Below, Command, Meta, Site};
@@ -15,7 +15,7 @@ CREATE TABLE counts (k BIGINT, n BIGINT) WITH ('connector' = 'blackhole');
 INSERT INTO counts SELECT k, COUNT(*) FROM a GROUP BY k;
 ";
 
-/// As it was submitted, with two subtasks each, and three of what counts.
+/// A submitted job with parallelism 2, and 3 for the counting operator.
 async fn job() -> Job {
     let plan = async |overrides| {
         let options = PlanOptions { name: "pumps".into(), parallelism: Some(2), overrides, ..PlanOptions::default() };
@@ -42,7 +42,7 @@ async fn job() -> Job {
     Job { overrides, ..meta.jobs.into_values().next().expect("submitted") }
 }
 
-/// A checkpoint in which every operator has something.
+/// A checkpoint in which every operator has state.
 fn checkpoint(job: &Job) -> Arc<Manifest> {
     let plan = Plan::decode(&job.plan).expect("it was encoded");
     let state = |op: &plan::Operator| OperatorState {
@@ -121,7 +121,7 @@ async fn job_of_an_earlier_edition_keeps_its_operators() {
 }
 
 #[tokio::test]
-async fn what_cannot_change_is_refused_with_what_was_there() {
+async fn immutable_settings_are_refused_with_their_current_value() {
     let refused = [
         (format!("SET 'pipeline.max-parallelism' = '64'; {SQL}"), "SET 'pipeline.max-parallelism' = '128'"),
         (format!("SET 'execution.checkpointing.dir' = '/elsewhere'; {SQL}"), "keeps its checkpoints in `/state`"),
@@ -139,7 +139,7 @@ async fn what_cannot_change_is_refused_with_what_was_there() {
 }
 
 #[tokio::test]
-async fn state_that_is_left_behind_and_what_starts_empty_is_shown() {
+async fn dropped_state_and_empty_operators_are_shown() {
     let request = SubmitRequest { allow_non_restored_state: true, ..text(SQL.replace("COUNT(*)", "SUM(v)")) };
     let (change, response) = replaced(request).await.expect("it may go");
     assert!(change.text.expect("another one").lets_state_go);
@@ -147,7 +147,7 @@ async fn state_that_is_left_behind_and_what_starts_empty_is_shown() {
     assert_eq!((of(|operator| operator.starts_empty), of(|operator| operator.new_parallelism == 0)), (1, 1));
 }
 
-/// What plants a and b read, counted above.
+/// SQL that reads at plants a and b, and counts in the cloud.
 const DIVIDED: &str = "
 CREATE TABLE a (k BIGINT, v BIGINT) WITH ('connector' = 'datagen', 'tier' = 'gateway', 'site.selector' = 'plant=a');
 CREATE TABLE b (k BIGINT, v BIGINT) WITH ('connector' = 'datagen', 'tier' = 'gateway', 'site.selector' = 'plant=b');
@@ -155,7 +155,7 @@ CREATE TABLE counts (k BIGINT, n BIGINT) WITH ('connector' = 'blackhole');
 INSERT INTO counts SELECT k, COUNT(*) FROM (SELECT k FROM a WHERE v > 3 UNION ALL SELECT k FROM b) GROUP BY k;
 ";
 
-/// Gateways of these plants below a cloud.
+/// A cloud with one gateway site for each of these plants.
 fn division(plants: &[&str]) -> Option<Division> {
     let site = |plant: &&str| Site {
         tier: Tier::Gateway,
@@ -187,7 +187,7 @@ fn division(plants: &[&str]) -> Option<Division> {
 }
 
 #[tokio::test]
-async fn plan_of_each_place_is_shown_from_below() {
+async fn plan_of_each_location_is_shown_lowest_tier_first() {
     let explained = async |sql: &str, format: &str| {
         let request = ExplainRequest { sql: sql.into(), format: format.into(), ..ExplainRequest::default() };
         match explain(request, division(&["a", "a", "b", "c"])).await {
@@ -206,7 +206,7 @@ async fn plan_of_each_place_is_shown_from_below() {
     let json: serde_json::Value = serde_json::from_str(&explained(DIVIDED, "json").await).expect("JSON");
     assert_eq!((json[0]["place"].as_str(), json.as_array().map(Vec::len)), (Some("gateway: a/1, a/2"), Some(3)));
     assert_eq!(explained(DIVIDED, "dot").await.matches("digraph").count(), 3);
-    // What sites have no part in is explained as ever.
+    // A job without site parts is explained as usual.
     let Ok(Response::Explain(alone)) = explain(ExplainRequest { sql: SQL.into(), ..Default::default() }, None).await
     else {
         panic!()
@@ -215,7 +215,7 @@ async fn plan_of_each_place_is_shown_from_below() {
 }
 
 #[tokio::test]
-async fn division_is_remembered_with_the_text() {
+async fn tier_split_is_stored_with_the_revision() {
     let request = |sql: &str| SubmitRequest { allow_non_restored_state: true, ..text(sql.into()) };
     let (change, response) = replaced_with(request(DIVIDED), division(&["a"])).await.expect("it fits");
     let part = change.text.and_then(|text| text.part).expect("it is divided");
@@ -235,7 +235,7 @@ async fn division_is_remembered_with_the_text() {
 }
 
 #[tokio::test]
-async fn text_that_another_version_divides_in_another_way_is_refused_at_the_site() {
+async fn site_refuses_sql_that_another_version_splits_differently() {
     let request = |sql: &str| SubmitRequest { allow_non_restored_state: true, ..text(sql.into()) };
     let (change, _) = replaced_with(request(DIVIDED), division(&["a"])).await.expect("it fits");
     let part = change.text.and_then(|text| text.part).expect("it is divided");
@@ -266,7 +266,7 @@ async fn text_that_another_version_divides_in_another_way_is_refused_at_the_site
 }
 
 #[tokio::test]
-async fn one_more_table_gets_rows_that_wait_at_sites_and_none_loses_them() {
+async fn added_table_gets_buffered_site_rows_and_no_table_loses_them() {
     let tables =
         ["o", "p", "q"].map(|name| format!("CREATE TABLE {name} (k BIGINT) WITH ('connector' = 'blackhole');"));
     let read = "CREATE TABLE a (k BIGINT, v INT) WITH ('connector' = 'datagen', 'tier' = 'gateway');".to_string();
@@ -280,7 +280,7 @@ async fn one_more_table_gets_rows_that_wait_at_sites_and_none_loses_them() {
         (&[("o", 2), ("p", 2), ("q", 3)], Some("`o`, `p`, `q`")),
         (&[("o", 2), ("p", 2)], Some("`Sink(q)`")),
         (&[("o", 2), ("p", 3), ("q", 3)], Some("`o`, `p`, `q`")),
-        // Once `o` alone had the id that the bridge of all three goes on with.
+        // The bridge of all three tables continues under the id that once belonged to `o` alone.
         (&[("o", 7), ("o", 2), ("p", 2), ("q", 2)], Some("`o`, `p`, `q`")),
         (&[("q", 4), ("p", 4), ("o", 4)], None),
     ];
@@ -311,7 +311,7 @@ async fn one_more_table_gets_rows_that_wait_at_sites_and_none_loses_them() {
 }
 
 #[tokio::test]
-async fn text_with_a_not_null_column_that_waiting_rows_lack_is_refused_with_its_name() {
+async fn not_null_column_missing_from_buffered_rows_is_refused_by_name() {
     let sql = |columns: &str, select: &str| {
         format!(
             "CREATE TABLE a (k BIGINT, v INT) WITH ('connector' = 'datagen', 'tier' = 'gateway');
@@ -333,7 +333,7 @@ async fn text_with_a_not_null_column_that_waiting_rows_lack_is_refused_with_its_
         ("k BIGINT, f INT NOT NULL", "k, v * 3"),
         ("k BIGINT, f DOUBLE NOT NULL", "k, v / 2.0"),
         ("k BIGINT, f INT NOT NULL, g INT", "k, v * 2, v * 5"),
-        // It is what the old text has sent under another name.
+        // The old revision has sent the same column under another name.
         ("k BIGINT, f INT NOT NULL, g BIGINT NOT NULL", "k, v * 2, k"),
     ] {
         replaced(old(), sql(columns, select)).await.expect(columns);
@@ -346,7 +346,7 @@ async fn text_with_a_not_null_column_that_waiting_rows_lack_is_refused_with_its_
 }
 
 #[tokio::test]
-async fn text_that_loses_what_sites_hold_is_refused() {
+async fn revision_that_drops_site_state_is_refused() {
     let source = |sql: &str| Source { sql: sql.into(), ..Source::default() };
     let (old, division) = (source(DIVIDED), division(&["a"]));
     let mut planned = old.plan(PlanOptions::default()).await.expect("it plans");
@@ -367,7 +367,7 @@ async fn text_that_loses_what_sites_hold_is_refused() {
 }
 
 #[tokio::test]
-async fn what_sites_lose_is_counted_as_they_have_said_last() {
+async fn state_dropped_at_sites_is_counted_from_their_last_report() {
     let source = |sql: &str| Source { sql: sql.into(), ..Source::default() };
     let (old, mut division) = (source(DIVIDED), division(&["a", "b", "b", "b"]).expect("one"));
     let mut planned = old.plan(PlanOptions::default()).await.expect("it plans");
@@ -404,7 +404,7 @@ async fn sites_without_a_label_that_a_table_needs_are_named() {
     let sites = &mut division.as_mut().expect("one").sites;
     sites.values_mut().next().expect("the first").labels.insert("rate".into(), "1".into());
     let mut lacking: Vec<String> = sites.keys().skip(1).cloned().collect();
-    // One below another site lacks it, too.
+    // A child of another site lacks the label too.
     let below = Below { tier: Tier::Gateway, labels: [("plant".to_string(), "b".to_string())].into() };
     let north = Site { tier: Tier::Regional, sites: [("north/1".into(), below)].into(), ..sites["b/2"].clone() };
     sites.insert("north".into(), north);
@@ -425,9 +425,9 @@ async fn sites_without_a_label_that_a_table_needs_are_named() {
     );
 }
 
-/// A late row has no way out behind partial results, so with a `late.table` sites send rows.
+/// Late rows cannot be recovered from partial aggregates, so with a `late.table` sites send raw rows.
 #[tokio::test]
-async fn change_between_rows_and_partial_results_is_refused_where_the_old_ones_are() {
+async fn switch_between_rows_and_partial_results_is_refused_where_state_exists() {
     let text = |late: &str| Source {
         sql: format!(
             "CREATE TABLE a (k BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts)
@@ -448,7 +448,7 @@ async fn change_between_rows_and_partial_results_is_refused_where_the_old_ones_a
     let left = places::left(&slices, &rows, &part, &cut).await.expect("it plans");
     let error = places::check_state(&left).expect_err("slices of the sites");
     assert!(error.message.contains("`SliceWindowAggregate(TUMBLE(1 min) by k)`"), "{error}");
-    // Above it is the position in what sites send.
+    // At the parent, the affected state is the read position in the sites' streams.
     let above = async |text: &Source| {
         let options = PlanOptions { cut: Some(cut.clone()), ..PlanOptions::default() };
         text.plan(options).await.expect("it plans").plan
@@ -463,7 +463,7 @@ async fn change_between_rows_and_partial_results_is_refused_where_the_old_ones_a
 }
 
 #[tokio::test]
-async fn state_that_fits_goes_on_with_a_changed_text() {
+async fn compatible_state_carries_over_to_a_new_revision() {
     let more = |select: &str| {
         SQL.replace("n BIGINT", "n BIGINT, m BIGINT")
             .replace("COUNT(*)", select)
@@ -475,7 +475,7 @@ async fn state_that_fits_goes_on_with_a_changed_text() {
     let heirs = |change: &Change| Plan::decode(&change.plan).expect("it was encoded").heirs;
     let [heir] = &heirs(&change)[..] else { panic!("one operator counts") };
     assert_eq!((heir.kept.len(), heir.fresh.len(), heir.refiltered), (1, 1, true));
-    // The next text comes before that one has completed a checkpoint: the state is still that of the first.
+    // The next revision arrives before this one has completed a checkpoint, so the state is still that of the first.
     let old = job().await;
     let on_trial = Job { sql: first.sql, plan: change.plan, overrides: BTreeMap::new(), ..old.clone() };
     let place = Place::of(&old.state_root, &old.plan).expect("a directory");
@@ -487,7 +487,7 @@ async fn state_that_fits_goes_on_with_a_changed_text() {
 }
 
 #[tokio::test]
-async fn new_count_of_updated_rows_is_refused_unless_what_updates_them_begins_anew() {
+async fn new_count_of_updated_rows_is_refused_unless_its_input_is_reset() {
     let nested = "SELECT n, COUNT(*) FROM (SELECT k, COUNT(*) AS n FROM a GROUP BY k) GROUP BY n";
     let nested = text(SQL.replace("SELECT k, COUNT(*) FROM a GROUP BY k", nested));
     let error = replaced(nested.clone()).await.expect_err("rows would be taken back that were never counted");
@@ -503,7 +503,7 @@ async fn new_count_of_updated_rows_is_refused_unless_what_updates_them_begins_an
 }
 
 #[tokio::test]
-async fn new_count_of_a_table_that_is_updated_is_told_what_it_lacks() {
+async fn new_count_of_an_updating_table_gets_a_notice_of_missing_rows() {
     let sql = |select: &str| {
         SQL.replace("'datagen'", "'filesystem', 'path' = 'a', 'format' = 'debezium-json'")
             .replace("SELECT k, COUNT(*) FROM a GROUP BY k", select)
@@ -526,7 +526,7 @@ async fn new_count_of_a_table_that_is_updated_is_told_what_it_lacks() {
 }
 
 #[tokio::test]
-async fn slices_that_wait_at_sites_reach_the_windows_of_later_texts() {
+async fn slices_buffered_at_sites_reach_the_windows_of_later_revisions() {
     let sql = |select: &str| {
         format!(
             "CREATE TABLE a (k BIGINT, v BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts)
@@ -550,18 +550,18 @@ async fn slices_that_wait_at_sites_reach_the_windows_of_later_texts() {
         plan.operators.into_iter().find_map(source).expect("rows of sites")
     };
     let (begun, sent) = arrives(&job);
-    // Columns of a slice that the first text has sent: key, COUNT, SUM, the end of the slice, how many rows it has.
+    // The columns of a slice sent by the first revision: key, COUNT, SUM, slice end, row count.
     let steps: [(&str, &[Option<usize>]); 3] = [
         ("COUNT(*), SUM(v) + MAX(v)", &[Some(0), Some(1), Some(2), None, Some(3), Some(4)]),
         ("SUM(v), MAX(v)", &[Some(0), Some(2), None, Some(3), Some(4)]),
-        // What has begun anew is not what the first text has counted.
+        // An aggregate that started from scratch does not take over the first revision's counts.
         ("SUM(v), COUNT(*)", &[Some(0), Some(2), None, Some(3), Some(4)]),
     ];
     for (select, found) in steps {
         let mut division = division(&["a"]).expect("one");
         let part = job.part.clone().expect("it is divided");
         (division.cut.continued, division.cut.columns) = (part.continued, part.columns);
-        // In these checkpoints each Calc has something, too.
+        // In these checkpoints each Calc has state too.
         let request = SubmitRequest { allow_non_restored_state: true, ..text(sql(select)) };
         let (change, _) = replaced_in(job.clone(), request, Some(division)).await.expect(select);
         (job.sql, job.plan, job.part) = (sql(select), change.plan, change.text.and_then(|text| text.part));

@@ -1,6 +1,6 @@
-//! A cluster's checkpoints in a model: incremental reuse, failures, restarts, retention, pinned checkpoints, uploads by
-//! workers that were replaced, sweeps that are slow, interrupted or of a deposed leader. What must never happen is
-//! checked after every step.
+//! A model of a cluster's checkpoints: incremental reuse, failures, restarts, retention, pinned checkpoints, uploads by
+//! replaced workers, and sweeps that are slow, interrupted or run by a deposed leader. The invariants are checked after
+//! every step.
 
 use super::*;
 use crate::manifests::tests::{file, manifest};
@@ -20,20 +20,20 @@ enum Step {
     },
     /// The worker uploads one of the files.
     Upload,
-    /// The manifest is put; and with the next step it is recorded.
+    /// The manifest is written. The following step, `Record`, records it in the log.
     Put,
     Record,
     Abort,
-    /// All regions are deployed anew, from the last completed checkpoint.
+    /// All regions are redeployed from the last completed checkpoint.
     Restart,
-    /// A worker that does not know yet that its checkpoint is over uploads a file.
+    /// A worker uploads a file for a checkpoint that, unknown to it, has already ended.
     LateUpload,
-    /// A savepoint is being copied from the newest checkpoint; the copy ends.
+    /// A savepoint copy of the latest checkpoint starts; `Unpin` ends it.
     Pin,
     Unpin,
-    /// A leader looks at the log and goes on with a sweep later.
+    /// A leader reads the log, for a sweep that it runs later.
     Look,
-    /// It deletes so many objects of what it then finds; the rest, never.
+    /// The leader's sweep deletes this many of the objects that it finds, and is then interrupted.
     Sweep {
         deletions: usize,
     },
@@ -55,7 +55,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What a checkpoint in flight refers to and has uploaded.
+/// An in-flight checkpoint: the files that it refers to and its upload progress.
 #[derive(Debug)]
 struct InFlight {
     manifest: Manifest,
@@ -67,7 +67,7 @@ struct InFlight {
 struct Model {
     objects: BTreeSet<String>,
     on_disk: BTreeMap<Epoch, Manifest>,
-    /// As the log has it.
+    /// The completed checkpoints, as recorded in the log.
     completed: VecDeque<Epoch>,
     pinned: Vec<Epoch>,
     last_epoch: u64,
@@ -76,7 +76,7 @@ struct Model {
     confirmed: Vec<StateFile>,
     in_flight: Option<InFlight>,
     late: VecDeque<StateFile>,
-    /// What a leader has seen of the log.
+    /// A leader's possibly stale view of the log.
     view: Option<(Vec<Manifest>, Epoch)>,
     keep: usize,
 }
@@ -123,7 +123,7 @@ impl Model {
                 let flight = self.in_flight.take().expect("just seen");
                 self.completed.push_back(flight.manifest.epoch);
                 self.confirmed = flight.manifest.files().cloned().collect();
-                // In the log with the same entry: the retirement comes before any sweep that acts on it.
+                // Retire in the same step, so that the retirement is in the log before any sweep acts on it.
                 while self.completed.len() > self.keep {
                     self.completed.pop_front();
                 }
@@ -155,7 +155,7 @@ impl Model {
         }
     }
 
-    /// What is there suffices for every retained checkpoint and for the one in flight.
+    /// Checks that all files of every retained checkpoint and of the in-flight one exist.
     fn check(&self) -> Result<(), String> {
         for epoch in self.retained() {
             let manifest = self.on_disk.get(&epoch).ok_or(format!("the retained manifest {epoch} is gone"))?;
@@ -175,7 +175,7 @@ impl Model {
     }
 }
 
-/// Plays a history, and at its end one checkpoint and one sweep without disturbance.
+/// Runs a sequence of steps, followed by one undisturbed checkpoint and sweep.
 fn play(steps: &[Step], keep: usize, sweep: Sweep) -> Result<(), String> {
     let mut model = Model { keep, incarnation: 1, ..Model::default() };
     for (i, step) in steps.iter().enumerate() {
@@ -206,12 +206,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn sweep_takes_all_garbage_and_never_what_somebody_needs((steps, keep) in history()) {
+    fn sweep_deletes_all_garbage_and_nothing_that_is_needed((steps, keep) in history()) {
         prop_assert_eq!(play(&steps, keep, sweep), Ok(()));
     }
 }
 
-/// A model that lets anything pass would prove nothing.
+/// Checks the model itself: one that accepts everything would prove nothing.
 #[test]
 fn model_catches_sweeps_that_break_one_rule_each() {
     let forgets_in_flight: Sweep = |retained, objects, on_disk, last| {
@@ -252,7 +252,7 @@ fn model_catches_sweeps_that_break_one_rule_each() {
 }
 
 #[test]
-fn nothing_goes_while_the_newest_manifest_is_unknown() {
+fn nothing_is_deleted_while_the_latest_manifest_is_unknown() {
     let objects = vec![file(1, 1, "a").path];
     assert_eq!(sweep(&[], objects.clone(), vec![Epoch(1)], Some(Epoch(2))), Garbage::default());
     assert_eq!(sweep(&[manifest(1, 1, [])], objects, vec![Epoch(1)], Some(Epoch(2))), Garbage::default());

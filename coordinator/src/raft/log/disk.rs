@@ -1,14 +1,15 @@
-//! The directory of a node: `lock`, and in `log` a small RocksDB with a write-ahead log. A synced write is there
-//! after a power loss, whole or not at all.
+//! A node's directory: `lock`, and in `log` a small RocksDB with a write-ahead log. A synced write survives a power
+//! loss, and is atomic.
 //!
-//! The database is made aside and renamed when it is complete, and never made where one should be: a log of which parts
-//! are gone is refused, not begun anew.
+//! The database is created under a temporary name and renamed when complete, and is never created where one should
+//! already exist: a log with missing parts is rejected, not started from scratch.
 //!
-//! Likewise a damaged write-ahead log is refused, unless the damage is where nobody had synced: a power loss may leave an
-//! unfinished record there, or any garbage, and nobody was told of these writes. The file `SYNCED` tells the two apart: it
-//! says how far the log was synced. It is written after each sync and not synced itself, so after a power loss it may be
-//! some seconds old, and is never too high. Without it, as earlier versions left their logs, only an unfinished record at
-//! the very end is accepted. (A log that was cut exactly between two records cannot be told from one that ends there.)
+//! A damaged write-ahead log is also rejected, unless the damage is in the unsynced tail: a power loss may leave an
+//! unfinished record or garbage there, and those writes were never acknowledged. The file `SYNCED` distinguishes the
+//! two cases by recording how far the log was synced. It is written after each sync but not synced itself, so after a
+//! power loss it may be a few seconds old, but is never too high. Without it, as in logs of earlier versions, only an
+//! unfinished record at the very end is accepted. (A log that was cut exactly between two records looks the same as one
+//! that ends there.)
 
 use ef_proto::error::{Code, Error};
 use ef_store::Lock;
@@ -23,21 +24,21 @@ use std::path::{Path, PathBuf};
 pub const LOG: &str = "raft_log";
 pub const META: &str = "raft_meta";
 
-/// What the log takes in memory: memtables and blocks. It is read once, at the start.
+/// The log's memory budget for memtables and the block cache. It is small because the log is read only once, at startup.
 const MEMTABLE_BYTES: usize = 2 << 20;
 const CACHE_BYTES: usize = 1 << 20;
-/// Write-ahead logs beyond this are retired by flushing, so that a start replays no more.
+/// Write-ahead logs beyond this size are flushed, which bounds the replay at startup.
 const WAL_BYTES: u64 = 8 << 20;
-/// On a disk that is smaller than this both are a quarter.
+/// On a disk smaller than this, the memtable and write-ahead log limits are reduced to a quarter.
 const DISK_BYTES: u64 = 512 << 20;
-/// Room that is taken in advance for the list of files.
+/// Space preallocated for RocksDB's MANIFEST file.
 const MANIFEST_BYTES: usize = 64 << 10;
 
-/// Its content is the number of the last synced write and the number's crc32, big endian.
+/// The file that holds the sequence number of the last synced write and its CRC-32, both big endian.
 const SYNCED: &str = "SYNCED";
 
 pub struct Disk {
-    // Before the lock: closed first.
+    // Declared before the lock, so that it is closed first.
     db: DB,
     note: File,
     directory: PathBuf,
@@ -47,7 +48,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Takes the directory for this process. If there is nothing in it yet, `first` is what its meta begins with.
+    /// Locks the directory and opens the database. A new database starts with `first` in its meta column family.
     pub fn open(directory: &Path, first: &[(&[u8], Vec<u8>)]) -> Result<Disk, Error> {
         let failed = |e: &dyn std::fmt::Display| {
             Error::new(Code::Unavailable, format!("cannot use the raft log in `{}`: {e}", directory.display()))
@@ -83,11 +84,11 @@ impl Disk {
         Ok(disk)
     }
 
-    /// What is there after opening, and after a synced write, is on the disk.
+    /// Records in `SYNCED` that everything written so far is durable. Called after opening and after each synced write.
     fn note_synced(&self) {
         let number = self.db.latest_sequence_number().to_be_bytes();
         let content = [&number[..], &crc32fast::hash(&number).to_be_bytes()].concat();
-        // An older note is as true, and guards a little less.
+        // Ignore errors: an older value is still correct, and only detects slightly less damage.
         let _ = self.note.write_all_at(&content, 0);
     }
 
@@ -103,7 +104,7 @@ impl Disk {
         self.db.cf_handle(META).expect("opened by name")
     }
 
-    /// All of the batch or nothing.
+    /// Writes a batch atomically.
     pub fn write(&self, batch: WriteBatch, sync: bool) -> Result<(), Error> {
         let options = if sync { &self.synced } else { &self.unsynced };
         self.db.write_opt(batch, options).map_err(|e| {
@@ -115,13 +116,13 @@ impl Disk {
         Ok(())
     }
 
-    /// A value of the meta that is always there.
+    /// Reads a required value from the meta column family.
     pub fn read(&self, key: &[u8]) -> Result<Vec<u8>, Error> {
         let value = self.db.get_cf(self.meta(), key).map_err(|e| self.damaged(e))?;
         value.ok_or_else(|| self.damaged(format!("`{}` is missing", key.escape_ascii())))
     }
 
-    /// Visits the entries with keys from `key` on in order, until told to stop.
+    /// Visits the entries from `key` onwards in order, until `visit` returns false.
     pub fn scan(&self, key: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Result<bool, Error>) -> Result<(), Error> {
         let mut options = ReadOptions::default();
         options.fill_cache(false);
@@ -136,12 +137,12 @@ impl Disk {
         entries.status().map_err(|e| self.damaged(e))
     }
 
-    /// The error for what does not read back.
+    /// The error for corrupt data in this log.
     pub fn damaged(&self, what: impl std::fmt::Display) -> Error {
         damaged(&self.directory, &what)
     }
 
-    /// Says of an error where it is.
+    /// Adds the log's directory to an error.
     pub fn locate(&self, error: Error) -> Error {
         match error.code {
             Code::Corrupt => self.damaged(error),
@@ -152,13 +153,13 @@ impl Disk {
 
 fn damaged(directory: &Path, what: &dyn std::fmt::Display) -> Error {
     Error::corrupt(format!(
-        "the raft log in `{}` is damaged: {what}; put back a copy of the directory, or move it away to begin with an \
-         empty log",
+        "the raft log in `{}` is damaged: {what}; put back a copy of the directory, or move it aside to \
+         begin with an empty log",
         directory.display()
     ))
 }
 
-/// Whether all that is known to have been synced can be read in spite of damage. Changes nothing.
+/// Whether everything known to have been synced is readable despite the damage. Read-only.
 fn is_whole_as_synced(log: &Path) -> bool {
     let Some(synced) = read_note(&log.join(SYNCED)) else { return false };
     let (options, families) = options(log, DBRecoveryMode::PointInTime, false);
@@ -166,7 +167,7 @@ fn is_whole_as_synced(log: &Path) -> bool {
     found.is_ok_and(|db| db.latest_sequence_number() >= synced)
 }
 
-/// None: there is none, or one that is not whole.
+/// Reads the `SYNCED` file. None if it is missing or corrupt.
 fn read_note(path: &Path) -> Option<u64> {
     let content = std::fs::read(path).ok()?;
     let (number, crc32) = content.split_first_chunk()?;
@@ -176,7 +177,7 @@ fn read_note(path: &Path) -> Option<u64> {
 fn create(directory: &Path, log: &Path, first: &[(&[u8], Vec<u8>)]) -> Result<(), Box<dyn std::error::Error>> {
     let aside = directory.join("log.new");
     if aside.exists() {
-        // Of a start that did not get to the renaming.
+        // Left over from a start that crashed before the rename.
         std::fs::remove_dir_all(&aside)?;
     }
     let db = open_db(&aside, DBRecoveryMode::TolerateCorruptedTailRecords, true)?;
@@ -198,7 +199,7 @@ fn open_db(path: &Path, recovery: DBRecoveryMode, create: bool) -> Result<DB, ro
 }
 
 fn options(path: &Path, recovery: DBRecoveryMode, create: bool) -> (Options, [ColumnFamilyDescriptor; 3]) {
-    // The database may not be there yet; the directory around it is.
+    // The database may not exist yet, but its parent directory does.
     let is_small = path.parent().and_then(ef_store::space).is_some_and(|disk| disk.total < DISK_BYTES);
     let part = if is_small { 4 } else { 1 };
     let memtable_bytes = MEMTABLE_BYTES / part;

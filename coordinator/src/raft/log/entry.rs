@@ -16,8 +16,8 @@ pub fn index(key: &[u8]) -> Result<u64, Error> {
     key.try_into().map(u64::from_be_bytes).map_err(|_| unknown(&format!("the key {key:02x?} of an entry")))
 }
 
-/// An entry and the checksum. Panics for what nobody proposes yet: changes of membership get a kind of their own, and
-/// the format another version, when there are members.
+/// Encodes an entry with its checksum. Panics on membership changes, which are not proposed yet; supporting them will
+/// need a new entry kind and format version.
 pub fn encode(entry: &Entry) -> Vec<u8> {
     let Entry { entry_type, term, index, data, context, .. } = entry;
     assert_eq!(*entry_type, EntryType::EntryNormal as i32, "entry {index} changes the membership");
@@ -62,14 +62,14 @@ mod tests {
         }
 
         #[test]
-        fn keys_sort_as_the_log_does(a: u64, b: u64) {
+        fn keys_sort_in_log_order(a: u64, b: u64) {
             prop_assert_eq!(key(a).cmp(&key(b)), a.cmp(&b));
             prop_assert_eq!(index(&key(a)), Ok(a));
         }
     }
 
     #[test]
-    fn bytes_on_disk_stay_as_they_are() {
+    fn on_disk_format_is_stable() {
         let entry = Entry { index: 3, term: 2, data: b"job".to_vec(), ..Entry::default() };
         let payload = [&[0u8][..], &2u64.to_be_bytes(), &0u32.to_be_bytes(), b"job"].concat();
         assert_eq!(encode(&entry), seal(&3u64.to_be_bytes(), payload));

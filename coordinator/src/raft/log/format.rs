@@ -1,12 +1,12 @@
-//! Which layout the log has, and whose it is. Read before anything else.
-//! Value: version u32, id of the node u64.
+//! The format record: the log's layout version and the node that owns it. It is read before anything else. Value:
+//! version u32, node id u64.
 
 use super::seal::{seal, unknown, unseal};
 use bytes::Buf;
 use ef_proto::error::Error;
 
 pub const KEY: &[u8] = b"format";
-/// Changes with anything that an older version would misread.
+/// The format version. Must be incremented for any change that an older version would misread.
 pub const VERSION: u32 = 1;
 const WHAT: &str = "the format record";
 
@@ -14,7 +14,7 @@ pub fn encode(node: u64) -> Vec<u8> {
     seal(KEY, [&VERSION.to_be_bytes()[..], &node.to_be_bytes()].concat())
 }
 
-/// The id of the node whose log it is. Error Invalid for another version.
+/// Returns the id of the node that owns the log. Fails with Invalid for another format version.
 pub fn decode(value: &[u8]) -> Result<u64, Error> {
     let mut payload = unseal(KEY, value, WHAT)?;
     let version = payload.try_get_u32().ok().ok_or_else(|| unknown(WHAT))?;
@@ -38,7 +38,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_told_from_damage() {
+    fn other_version_is_distinguished_from_corruption() {
         let other = seal(KEY, [&2u32.to_be_bytes()[..], b"whatever comes"].concat());
         assert_eq!(decode(&other).map_err(|e| e.code), Err(Code::Invalid));
         let long = seal(KEY, [&VERSION.to_be_bytes()[..], b"123456789"].concat());

@@ -1,4 +1,4 @@
-//! The end of a job that has parts at sites: who is waited for, and what is lost without them.
+//! Ending a job that has parts at sites: which sites to wait for, and which rows are lost without them.
 
 use super::super::Core;
 use super::super::run::End;
@@ -11,14 +11,14 @@ use ef_proto::job_state::has_ended;
 use ef_proto::plan::{Operator, OperatorKind};
 use ef_proto::wire::generated::control::SiteJob;
 
-/// A connected site begins to stop its part of a job within this time.
+/// A connected site is expected to start stopping its part of a job within this time.
 const HEED_MS: u64 = 30_000;
 
-/// Pause between two checkpoints that sites wait for.
+/// Minimum interval between the checkpoints that stopping sites wait for.
 const CHECKPOINT_PAUSE_MS: u64 = 200;
 
 impl Core {
-    /// Refuses to stop a job while sites are away that may hold rows of it.
+    /// Refuses to stop a job while sites that may hold its rows are offline.
     pub(in super::super) fn check_sites_are_there(&self, job: &Job) -> Result<()> {
         let Some((_, part)) = job.offered().filter(|_| job.above().is_none()) else { return Ok(()) };
         let away: Vec<&str> = self.sites_with(part).map(|(name, _)| name).filter(|name| self.is_away(name)).collect();
@@ -27,15 +27,15 @@ impl Core {
         }
         let named = named(&away);
         let message = format!(
-            "job `{}` has parts at sites that are away: {named}; rows that wait there would be lost. Stop it when they are \
-             back, with --savepoint to go on with them later, or with --force without them",
+            "job `{}` has parts at sites that are offline: {named}; rows that wait there would be lost. Stop \
+             it when they are back, with --savepoint to resume with them later, or with --force without them",
             job.name
         );
         Err(Error::new(Code::Conflict, message))
     }
 
-    /// The rows that are lost if sites end their parts of a job now, in words, as far as they are known. `away`: only those at
-    /// sites that are away.
+    /// Describes the rows that are known to be lost if sites end their parts of a job now. With `away`, counts only
+    /// offline sites.
     pub(in super::super) fn unsent(&self, job: &Job, away: bool) -> String {
         let Some((_, part)) = job.offered().filter(|_| job.above().is_none()) else { return String::new() };
         let (mut rows, mut with_rows, mut unheard) = (0, 0, 0);
@@ -49,7 +49,7 @@ impl Core {
             let (rows, sites) = (counted(rows, "row"), counted(with_rows, "site"));
             format!("{rows} at {sites} had not been sent: deleted with the job")
         });
-        let away = (unheard > 0).then(|| format!("{}, now away, may have more", counted(unheard, "site")));
+        let away = (unheard > 0).then(|| format!("{}, now offline, may have more", counted(unheard, "site")));
         rows.into_iter().chain(away).collect::<Vec<_>>().join("; ")
     }
 
@@ -59,8 +59,9 @@ impl Core {
         }
     }
 
-    /// Sites that still send rows of a job that is to stop, and whether each is away. A connected site whose part runs on, or
-    /// that has no part, is waited for only for [`HEED_MS`]: an older version does not know this way to stop.
+    /// The sites that are still sending rows of a stopping job, and whether each is offline. A connected site whose
+    /// part keeps running, or that has no part, is only awaited for [`HEED_MS`], because older versions do not support
+    /// this way of stopping.
     pub(in super::super) fn sending(&self, job: &Job, now: u64) -> Vec<(&str, bool)> {
         let (Some((_, part)), Some(stopping)) = (job.offered(), &job.stopping) else { return Vec::new() };
         if stopping.alone {
@@ -79,7 +80,7 @@ impl Core {
         self.sites_with(part).filter(sends).map(|(name, _)| (name, self.is_away(name))).collect()
     }
 
-    /// Stops the sources of a job once its sites have sent all rows that they have read.
+    /// Stops a job's sources once its sites have sent all the rows that they have read.
     pub(in super::super) fn await_sites(&mut self, job: &JobId, now: u64) {
         let Some(meta) = self.meta.jobs.get(job).filter(|meta| meta.awaits_sites()) else { return };
         let requested_ms = match self.runs.get(job).map(|run| run.end) {
@@ -92,14 +93,14 @@ impl Core {
         let (waits, is_sent) = (!sending.is_empty(), away.len() < sending.len());
         let reason = match away.is_empty() {
             true => "sites send what they have read".to_string(),
-            false => format!("waits for sites that are away: {}; `efctl stop --force` does not", named(&away)),
+            false => format!("waits for sites that are offline: {}; `efctl stop --force` does not", named(&away)),
         };
         let Some(run) = self.runs.get_mut(job) else { return };
         if !waits {
             run.end = End::SitesAreDone;
             return self.stop_sources(job, now);
         }
-        // A site has finished when checkpoints here hold all rows that it has sent.
+        // A site only finishes once checkpoints here contain all the rows that it has sent.
         let requests = is_sent && now >= requested_ms + CHECKPOINT_PAUSE_MS && run.machine.in_flight().is_none();
         run.end = End::AwaitsSites { requested_ms: if requests { now } else { requested_ms } };
         if run.reported_reason != reason {
@@ -111,11 +112,11 @@ impl Core {
         }
     }
 
-    /// Stops a job that reads only sites when the inputs of all of them have ended. A site that has never dialled is not waited
-    /// for.
+    /// Stops a job that reads only from sites once all their inputs have ended. Does not wait for sites that have never
+    /// connected.
     pub(in super::super) fn end_with_sites(&mut self, id: &JobId, now: u64) {
         let (Some(run), Some(job)) = (self.runs.get(id), self.meta.jobs.get(id)) else { return };
-        // Sites get a new text only after its first checkpoint.
+        // Sites get a new revision only after its first checkpoint.
         let runs = job.state == JobState::Running && job.before.is_none() && job.pending.is_none();
         let Some((revision, _)) = job.offered().filter(|_| runs && run.end == End::None) else { return };
         let has_finished = |(_, reported): &(&str, Option<&SiteJob>)| {
@@ -135,7 +136,7 @@ impl Core {
     }
 }
 
-/// Whether an operator reads rows that do not come from sites.
+/// Whether an operator is a source whose rows do not come from sites.
 pub(in super::super) fn reads_here(op: &Operator) -> bool {
     match &op.kind {
         OperatorKind::Source(source) => {
@@ -145,7 +146,7 @@ pub(in super::super) fn reads_here(op: &Operator) -> bool {
     }
 }
 
-/// The first of many names.
+/// Lists the first five names and counts the rest.
 fn named(names: &[&str]) -> String {
     let more = if names.len() > 5 { format!(" and {} more", names.len() - 5) } else { String::new() };
     names.iter().take(5).copied().collect::<Vec<_>>().join(", ") + &more

@@ -1,8 +1,8 @@
-//! Links of sites: a site connects, reports, and is away.
+//! Site connections: a site connects, reports its state, and goes offline.
 //!
-//! A name is for one machine. Each start of a site names the start before it. If that is not the last known start, the site is
-//! another machine: a copy of the disk, or a name that was given twice. It is refused while the site is connected, because the
-//! reports and rows of both would be mixed up.
+//! A site name belongs to one machine. At each start a site sends the id of its previous start. If that is not the last
+//! known start, the site is another machine: a copy of the disk, or a duplicate name. It is refused while the original
+//! is connected, because their reports and rows would get mixed up.
 
 use super::super::claims::sites_below;
 use super::super::losses::{add_up, are_news, said_anew};
@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const HOUR_MS: u64 = 3_600_000;
 
 impl Known {
-    /// Puts into `site` the parts of the last report that outlive this process.
+    /// Copies the parts of the last report that must survive a restart into `site`.
     fn remember(&self, site: &mut meta::Site, seen_ms: u64) {
         site.seen_ms = site.seen_ms.max(seen_ms);
         if let Some(state) = &self.state {
@@ -47,7 +47,7 @@ impl Core {
             free_bytes: remembered.map(|site| site.free_bytes).unwrap_or_default(),
             sites: remembered.map(|site| site.sites.clone()).unwrap_or_default(),
         };
-        // The machine that is known, or its next start.
+        // True for the known process, or for the next start on the same machine.
         let follows = remembered.is_none_or(|site| site.boot == boot || site.boot == before);
         let known = self.sites.known.entry(name.clone()).or_insert_with(|| Known {
             site: site.clone(),
@@ -61,8 +61,8 @@ impl Core {
         if !follows && known.link.is_some() {
             known.refused_ms = Some(now);
             let message = format!(
-                "site `{name}` is connected from another machine, and a name is for one; give this one another --site, or stop \
-                 the other if this takes its place"
+                "site `{name}` is connected from another machine, and a name must be unique; give this one \
+                 another --site, or stop the other if this one replaces it"
             );
             return Err(Error::new(Code::Conflict, message));
         }
@@ -112,7 +112,7 @@ impl Core {
             self.propose(Command::Site { name: name.into(), site });
         }
         self.note_losses_at(name, new_losses, now);
-        // The report may name a job that has ended here.
+        // Update the site's job list: its report may name a job that has ended here.
         self.tell_site(name);
         Ok(())
     }
@@ -128,7 +128,7 @@ impl Core {
         self.tell_workers_of_sites();
     }
 
-    /// Ends the link of a site that was revoked.
+    /// Disconnects a site that was revoked.
     pub(in super::super) fn shut_out(&mut self, name: String, now: u64) {
         let Some(link) = self.sites.known.get(&name).and_then(|known| known.link.clone()) else { return };
         let told = Err(Error::new(Code::Denied, "this site has been revoked"));
@@ -136,11 +136,11 @@ impl Core {
         self.site_lost(name, &link, now);
     }
 
-    /// A new leader ends all links: sites dial again.
+    /// Closes all site connections when a new leader starts, so that the sites reconnect.
     pub(in super::super) fn forget_links(&mut self) {
         let names: Vec<String> = self.sites.known.keys().cloned().collect();
         for name in names {
-            self.end_link(&name, Error::new(Code::Unavailable, "the coordinator has begun anew"));
+            self.end_link(&name, Error::new(Code::Unavailable, "the coordinator has restarted"));
         }
         self.sites = Sites::default();
     }
@@ -150,14 +150,14 @@ impl Core {
         self.out.extend(known.link.take().map(|link| Effect::Tell { link, told: Err(reason) }));
     }
 
-    /// A site that has dialled since its deletion was proposed dials again, as a new site.
+    /// Forgets a deleted site. If it has connected since the deletion was proposed, it reconnects as a new site.
     pub(in super::super) fn site_deleted(&mut self, name: &str) {
         self.end_link(name, Error::new(Code::Unavailable, "this site was deleted"));
         self.sites.known.remove(name);
     }
 
-    /// Tells workers which sites were deleted, so that sources free what they keep for them, and whether all sites are away:
-    /// then the network of this place may have failed, and event time waits for all of them.
+    /// Notifies workers which sites were deleted, so that sources free their data for them, and whether all sites are
+    /// offline. In that case the local network may have failed, so event time waits for all of them.
     pub(in super::super) fn tell_workers_of_sites(&mut self) {
         let deleted: Vec<String> = self.meta.all_deleted_sites().into_iter().cloned().collect();
         let all_away = self.are_all_away();
@@ -167,19 +167,21 @@ impl Core {
         }
     }
 
-    /// With a single site nobody can tell a failed network from a failed site: false.
+    /// Whether all sites are offline. Always false with a single site, because a network failure then looks the same as
+    /// a site failure.
     fn are_all_away(&self) -> bool {
         self.meta.sites.len() > 1 && self.sites.known.values().all(|known| known.link.is_none())
     }
 
-    /// For a worker's Welcome: whether some site is connected.
+    /// Whether any site counts as connected, for a worker's Welcome message.
     pub(in super::super) fn hears_of_sites(&mut self) -> bool {
         self.sites.all_away = self.are_all_away();
         !self.sites.all_away
     }
 }
 
-/// The log gets a change of these at once. It gets the numbers in a report within the hour, and when the site is lost.
+/// The fields of a report whose changes are logged immediately. Its counters are only logged hourly, and when the site
+/// disconnects.
 fn stage(part: &SiteJob) -> (&str, u32, &str) {
     (&part.job, part.revision, &part.state)
 }

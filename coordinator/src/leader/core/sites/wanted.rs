@@ -1,4 +1,4 @@
-//! The jobs that sites are to run: lists for sites, and the texts that they ask for.
+//! The jobs that sites should run: the job lists sent to sites, and the SQL that they fetch.
 
 use super::super::{Core, Effect, RequestId};
 use super::Result;
@@ -11,7 +11,7 @@ use ef_proto::wire::generated::control::{Part, SiteJob, SiteRevision, SiteText, 
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Core {
-    /// After each decision: sends new lists if it changes what sites are to run.
+    /// Sends sites new job lists if the jobs that they should run have changed. Called after each decision.
     pub(in super::super) fn tell_sites(&mut self) {
         if self.sites.known.is_empty() {
             return;
@@ -36,7 +36,7 @@ impl Core {
             let is_same = told.revision == reported.revision && !has_ended(&reported.state);
             is_same.then_some(SiteRevision { drain: !told.stop && !told.hold, ..told })
         };
-        // A site whose new labels no longer fit the part first sends the rows that it has read.
+        // A site whose new labels no longer match the part first drains the rows that it has read.
         let (mut left, mut ended) = (BTreeMap::new(), BTreeSet::new());
         for reported in unwanted {
             match leaves(reported) {
@@ -52,18 +52,19 @@ impl Core {
         }
     }
 
-    /// The text lacks the parallelism of the job here: each site uses what the text sets, or 1.
+    /// Returns the SQL of a job revision for a site. It omits the parallelism used here: each site uses what the SQL sets, or 1.
     pub(super) fn site_text(&self, wanted: SiteRevision) -> Result<SiteText> {
         let SiteRevision { job: id, revision, .. } = wanted;
         let of = |job: &&Job| job.offered().is_some_and(|(number, part)| number == revision && part.job.0 == id);
-        let missing = || Error::new(Code::NotFound, format!("job `{id}` has no text {revision} any more"));
+        let missing = || Error::new(Code::NotFound, format!("job `{id}` no longer has revision {revision}"));
         let job = self.meta.jobs.values().find(of).ok_or_else(missing)?;
-        // The coordinator that got the text from its author has checked what becomes of state.
+        // The coordinator that received the SQL from its author has already checked state compatibility.
         let request = SubmitRequest { allow_non_restored_state: true, ..request_of(job, job.settled())? };
         Ok(SiteText { job: id, revision, request: Some(request) })
     }
 
-    /// Divides the jobs that wait for workers in a tier where there are sites now. Nothing of them has run yet.
+    /// Replans pending jobs that wait for workers in a tier that now has sites, splitting them across tiers. Only for
+    /// jobs that have never run.
     pub(in super::super) fn divide_waiting(&mut self) {
         let waits = |job: &&Job| {
             job.state == JobState::Pending && job.part.is_none() && job.pending.is_none() && !job.has_run()
@@ -82,8 +83,9 @@ impl Core {
         }
     }
 
-    /// The highest revision of a job at any site. It can be above the highest one here if this coordinator was restored from a
-    /// backup. A new text needs a number above it, because a site takes a number that it knows for the text that it has.
+    /// The highest revision of a job at any site. It can exceed the highest one here if this coordinator was restored
+    /// from a backup. A new revision needs a higher number, because a site assumes that a known number means the SQL
+    /// that it already has.
     pub(in super::super) fn revision_at_sites(&self, job: &Job) -> u32 {
         let id = job.part.as_ref().map_or(&job.id, |part| &part.job);
         let reported = self.sites.known.values().filter_map(|known| known.state.as_ref()).flat_map(|state| &state.jobs);
@@ -92,7 +94,7 @@ impl Core {
 }
 
 fn request_of(job: &Job, text: Text) -> Result<SubmitRequest> {
-    let damaged = || Error::corrupt(format!("a model of job `{}` does not read back", job.id));
+    let damaged = || Error::corrupt(format!("a model of job `{}` cannot be decoded", job.id));
     let read = |(path, model): (&String, &String)| Ok((path.clone(), hex::decode(model).ok_or_else(damaged)?));
     Ok(SubmitRequest {
         name: job.name.clone(),

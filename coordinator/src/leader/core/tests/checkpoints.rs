@@ -1,4 +1,4 @@
-//! Checkpoints: their order, what becomes of one that fails, savepoints.
+//! Tests of checkpoints: their order, failure handling, and savepoints.
 
 use super::script::{COPIES, COUNTS, Cluster, SQL, plan_of};
 use crate::leader::mailbox::{Request, Response};
@@ -25,7 +25,7 @@ fn savepoint(cluster: &mut Cluster) -> String {
 }
 
 #[test]
-fn complete_goes_out_after_the_manifest_is_stored_and_recorded() {
+fn complete_is_sent_after_the_manifest_is_stored_and_recorded() {
     let mut cluster = two_workers();
     cluster.pass(1_000);
     let order = ["w1: trigger 1 0#1", "put 1", "record 1", "w1: complete 1 0#1"];
@@ -41,7 +41,7 @@ fn complete_goes_out_after_the_manifest_is_stored_and_recorded() {
 }
 
 #[test]
-fn nothing_is_told_of_a_checkpoint_that_is_stored_but_not_recorded() {
+fn stored_but_unrecorded_checkpoint_is_not_announced() {
     let mut cluster = two_workers();
     cluster.pass(1_000);
     cluster.forget();
@@ -56,7 +56,7 @@ fn nothing_is_told_of_a_checkpoint_that_is_stored_but_not_recorded() {
 }
 
 #[test]
-fn trigger_goes_out_only_when_its_epoch_is_reserved() {
+fn trigger_is_sent_only_after_its_epoch_is_reserved() {
     let mut cluster = two_workers();
     cluster.stop_log();
     cluster.pass(1_000);
@@ -67,7 +67,7 @@ fn trigger_goes_out_only_when_its_epoch_is_reserved() {
 }
 
 #[test]
-fn checkpoint_that_fails_is_given_up_everywhere_and_the_next_has_another_epoch() {
+fn failed_checkpoint_is_aborted_everywhere_and_its_epoch_not_reused() {
     let settings = format!("{EVERY_SECOND} SET 'execution.checkpointing.tolerable-failed-checkpoints' = '3';");
     let mut cluster = Cluster::running(&settings, 2, &[("w1", 2), ("w2", 2)]);
     cluster.worker("w2").acks = false;
@@ -75,7 +75,7 @@ fn checkpoint_that_fails_is_given_up_everywhere_and_the_next_has_another_epoch()
     let subtask = cluster.core.runs.values().next().expect("one job").machine.missing()[0];
     cluster.says("w2", COUNTS, Event::Declined { epoch: Epoch(1), subtask, reason: "disk full".into() });
     assert_eq!(cluster.lines("abort 1").len(), 4, "{:#?}", cluster.said);
-    // One that somebody does not answer runs out of time.
+    // A checkpoint that one worker does not acknowledge times out.
     cluster.pass(1_000);
     cluster.worker("w2").acks = true;
     cluster.pass(5_000);
@@ -93,7 +93,7 @@ fn too_many_failed_checkpoints_restart_the_job_from_the_newest() {
     cluster.forget();
     cluster.pass(5_000);
     assert_eq!(cluster.job("j").state, JobState::Restarting, "{:#?}", cluster.said);
-    // People look for a table, not for the id of an operator.
+    // The message names the table, because users do not know operator ids.
     let cause = &cluster.job("j").cause;
     assert!(cause.contains("timed out") && cause.contains("no ack from subtasks"), "{cause}");
     assert!(cause.contains("Source(a)/") && cause.contains("Sink(copies)/"), "{cause}");
@@ -118,7 +118,7 @@ fn manifest_that_cannot_be_written_fails_its_checkpoint_only() {
 }
 
 #[test]
-fn region_does_not_restart_from_behind_a_manifest_that_may_become_the_truth() {
+fn region_restart_waits_for_the_manifest_being_written() {
     let mut cluster = two_workers();
     cluster.pass(1_000);
     cluster.stop_store();
@@ -154,7 +154,7 @@ fn savepoint_outlives_a_restart_of_its_job_and_of_the_leader() {
     cluster.worker("w2").acks = true;
     cluster.pass(2_000);
     assert_eq!(cluster.copies, [(id.clone(), Epoch(2))], "{:#?}", cluster.said);
-    // Again, and this time it is the leader that goes before the checkpoint has come to its end.
+    // Again, but this time the leader fails before the checkpoint completes.
     cluster.worker("w2").acks = false;
     let id = savepoint(&mut cluster);
     cluster.restart_leader();
@@ -237,7 +237,7 @@ fn savepoint_of_a_stop_waits_a_minute_for_its_store() {
 }
 
 #[test]
-fn first_of_two_stops_counts_and_both_get_their_savepoint() {
+fn first_of_two_stops_wins_and_both_get_their_savepoint() {
     let mut cluster = two_workers();
     cluster.stop_log();
     let stop = |drain| StopJobRequest {
@@ -274,7 +274,7 @@ fn region_that_restarts_while_the_job_stops_is_stopped_again() {
     cluster.forget();
     cluster.pass(2_000);
     assert!(cluster.lines("stop, drain true 0#3").len() == 2, "{:#?}", cluster.said);
-    // Windows may have fired for what was read before the stop: not a row may follow.
+    // Windows may already have fired for the rows read before the stop, so no further row may be read.
     let stops =
         cluster.workers.values().flat_map(|worker| &worker.held).map(|(id, (_, deploy))| (id.region, deploy.stop));
     assert!(stops.into_iter().all(|(region, stop)| stop == (region == COUNTS).then_some(true)));
@@ -293,7 +293,7 @@ fn job_has_finished_only_when_every_sink_has_published_its_last_checkpoint() {
     cluster.pass(20);
     assert_eq!(cluster.lines("complete 1").len(), 4);
     assert_eq!(cluster.job("j").state, JobState::Running, "{:#?}", cluster.said);
-    // The worker goes before it has said so: its region restarts, and publishes when it does.
+    // The worker dies before it reports the commit. Its region restarts and commits on startup.
     cluster.kill("w2");
     cluster.worker("w2").commits = true;
     cluster.dial("w2");
@@ -302,7 +302,7 @@ fn job_has_finished_only_when_every_sink_has_published_its_last_checkpoint() {
 }
 
 #[test]
-fn restarted_region_has_published_when_its_sinks_say_so_and_not_when_it_runs() {
+fn restarted_region_counts_as_committed_only_when_its_sinks_report_it() {
     let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     cluster.worker("w1").commits = false;
     cluster.ends(COUNTS);
@@ -326,7 +326,7 @@ fn restarted_region_has_published_when_its_sinks_say_so_and_not_when_it_runs() {
 }
 
 #[test]
-fn old_objects_are_swept_after_a_retirement_and_what_a_savepoint_is_copied_from_stays() {
+fn sweep_deletes_retired_checkpoints_but_not_a_savepoint_source() {
     let mut cluster = two_workers();
     for _ in 0..8 {
         cluster.pass(1_000);
@@ -338,7 +338,7 @@ fn old_objects_are_swept_after_a_retirement_and_what_a_savepoint_is_copied_from_
 }
 
 #[test]
-fn ended_job_is_swept_until_there_is_nothing_left_also_if_the_store_was_away() {
+fn ended_job_is_swept_until_empty_even_after_a_store_outage() {
     let mut cluster = two_workers();
     cluster.pass(1_000);
     let cancel = ef_proto::wire::generated::control::CancelJobRequest { job: "j".into(), dry_run: false };
@@ -348,7 +348,7 @@ fn ended_job_is_swept_until_there_is_nothing_left_also_if_the_store_was_away() {
     cluster.pass(60_000);
     let swept = cluster.lines("sweep all but");
     assert_eq!(swept.len(), 3, "once in vain, once with late uploads, once without: {swept:?}");
-    // So does the next leader, that has not seen its end.
+    // The next leader, which has not seen the job end, sweeps it too.
     cluster.forget();
     cluster.sweeps = [None, Some(3), Some(0)].into();
     cluster.restart_leader();
@@ -358,7 +358,7 @@ fn ended_job_is_swept_until_there_is_nothing_left_also_if_the_store_was_away() {
 }
 
 #[test]
-fn acks_of_tasks_that_do_not_run_yet_are_not_waited_for_while_a_region_restarts() {
+fn checkpoint_does_not_wait_for_acks_of_restarting_tasks() {
     let mut cluster = two_workers();
     cluster.worker("w1").runs = false;
     cluster.fails("w1", COUNTS, "broken");
@@ -373,7 +373,7 @@ fn acks_of_tasks_that_do_not_run_yet_are_not_waited_for_while_a_region_restarts(
 }
 
 #[test]
-fn rows_of_sites_arrive_though_the_text_takes_no_checkpoints() {
+fn site_rows_arrive_even_if_the_sql_disables_checkpoints() {
     let none = "SET 'execution.checkpointing.interval' = '0 s';";
     let bridge = "
 CREATE TABLE a (k BIGINT) WITH ('connector' = 'bridge', 'stream' = 'pumps', 'listen' = '127.0.0.1:1');

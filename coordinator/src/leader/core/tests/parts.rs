@@ -1,4 +1,4 @@
-//! What becomes of parts at sites when a job is stopped, cancelled, or goes on from its savepoint.
+//! Tests of what happens to a job's parts at sites when it is stopped, cancelled, or resumed from its savepoint.
 
 use super::super::view::checkpoint_path;
 use super::script::{COPIES, Cluster, SQL, plan};
@@ -11,7 +11,7 @@ use ef_proto::place::Tier;
 use ef_proto::wire::generated::control::*;
 use std::sync::Arc;
 
-/// The job of [`divided`], stopped with a savepoint while its site is away.
+/// The job of [`divided`], stopped with a savepoint while its site is offline.
 fn saved() -> (Cluster, Machine, String, String) {
     let (mut cluster, mut gateway, job) = divided();
     cluster.pass(1_000);
@@ -30,7 +30,7 @@ fn saved() -> (Cluster, Machine, String, String) {
     (cluster, gateway, job, stopped.savepoint)
 }
 
-/// Jobs, revisions, and whether the site only keeps them.
+/// The site's job list: job, revision, and whether the part is held (paused).
 fn held(gateway: &Machine) -> Vec<(String, u32, bool)> {
     let list = gateway.told.borrow().clone().expect("the stream goes on");
     list.jobs.into_iter().map(|told| (told.job, told.revision, told.hold)).collect()
@@ -59,7 +59,7 @@ fn job_that_ends_waits_for_what_its_sites_have_read() {
             assert_eq!(stops(&cluster), over, "{state}: {:#?}", cluster.said);
             assert!(over || cluster.lines("trigger").len() > checkpoints, "the site's rows wait for checkpoints");
         }
-        // A site that is away, and one whose version knows of no end like this.
+        // One site is offline, and one runs a version that does not support this way of stopping.
         for force in [true, false] {
             let (mut cluster, gateway, job) = stopped(force);
             gateway.hang_up(&mut cluster);
@@ -86,10 +86,10 @@ fn job_that_ends_waits_for_what_its_sites_have_read() {
 }
 
 #[test]
-fn parts_of_a_job_go_on_in_the_first_that_starts_from_its_savepoint() {
+fn site_parts_resume_in_the_first_job_started_from_the_savepoint() {
     let (mut cluster, gateway, job, savepoint) = saved();
     let again = || SubmitRequest { from_savepoint: savepoint.clone(), ..text(OTHER) };
-    // One that ends before its first checkpoint changes nothing at the sites.
+    // A successor job that ends before its first checkpoint changes nothing at the sites.
     let first = submit(&mut cluster, again()).expect("it starts").job;
     assert_eq!(cluster.cut.take().expect("divided").job, job, "its streams keep their names");
     assert_eq!(cluster.job(&first).above(), None);
@@ -100,7 +100,7 @@ fn parts_of_a_job_go_on_in_the_first_that_starts_from_its_savepoint() {
     answer(&mut cluster, Request::CancelJob(CancelJobRequest { job: first, dry_run: false })).expect("cancelled");
     assert_eq!(held(&gateway), [(job.clone(), 1, true)]);
 
-    // Its last checkpoint is as good as the savepoint.
+    // The job's last checkpoint works as well as the savepoint.
     let newest = checkpoint_path(cluster.job(&job), cluster.job(&job).newest().expect("its last").epoch);
     let directory = newest.trim_end_matches("/manifest").to_string();
     for from_savepoint in [newest, directory] {
@@ -120,7 +120,7 @@ fn parts_of_a_job_go_on_in_the_first_that_starts_from_its_savepoint() {
 }
 
 #[test]
-fn parts_end_with_the_savepoint_that_they_wait_for() {
+fn held_parts_end_when_their_savepoint_is_disposed() {
     let (mut cluster, gateway, job, savepoint) = saved();
     let backlog = Some(Backlog { rows: 7, ..Backlog::default() });
     let said = SiteJob { job: job.clone(), revision: 1, state: "STOPPED".into(), backlog, ..SiteJob::default() };
@@ -134,7 +134,7 @@ fn parts_end_with_the_savepoint_that_they_wait_for() {
 }
 
 #[test]
-fn cancel_tells_what_sites_have_not_sent() {
+fn cancel_reports_unsent_rows_of_sites() {
     let (mut cluster, gateway, job) = divided();
     let cancel = |dry_run| Request::CancelJob(CancelJobRequest { job: job.clone(), dry_run });
     let lost = |cluster: &mut Cluster, dry_run| match answer(cluster, cancel(dry_run)) {
@@ -153,7 +153,7 @@ fn cancel_tells_what_sites_have_not_sent() {
 }
 
 #[test]
-fn part_that_is_held_keeps_its_state_and_goes_on_with_another_text() {
+fn held_part_keeps_its_state_and_resumes_with_a_new_revision() {
     let mut cluster = Cluster::site("plant-a", Tier::Gateway);
     cluster.start("w1", 4);
     cluster.replan = Some(plan(EVERY_SECOND, 1, &[]));
@@ -179,7 +179,7 @@ fn part_that_is_held_keeps_its_state_and_goes_on_with_another_text() {
     cluster.pass(3_000);
     assert_eq!((state(&mut cluster).as_str(), cluster.job(&job).sql.as_str()), ("RUNNING", OTHER));
     assert!(!cluster.lines(&format!("deploy from {newest}")).is_empty(), "{:#?}", cluster.said);
-    // Its end is told to workers that run nothing of it.
+    // Workers that run none of the job's tasks are notified of its end too.
     answer(&mut cluster, hold(true)).expect("it is to stop");
     cluster.pass(20);
     cluster.core.caller = Arc::new(Caller::local(PARENT));
@@ -189,14 +189,14 @@ fn part_that_is_held_keeps_its_state_and_goes_on_with_another_text() {
 }
 
 #[test]
-fn worker_that_was_away_hears_which_jobs_were_cancelled_without_a_savepoint() {
+fn reconnected_worker_learns_of_jobs_cancelled_without_a_savepoint() {
     let mut cluster = Cluster::running("", 1, &[("w1", 4)]);
     cluster.kill("w1");
     answer(&mut cluster, Request::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false })).expect("cancelled");
     cluster.forget();
     cluster.dial("w1");
     assert_eq!(cluster.lines("welcome"), ["w1: welcome, without j"]);
-    // The worker remembers a later term: this coordinator was restored from a backup, and jobs may have gone on since.
+    // The worker remembers a later term: this coordinator was restored from a backup, and jobs may have been resumed since.
     cluster.worker("w1").term = 99;
     cluster.forget();
     cluster.dial("w1");
@@ -205,7 +205,7 @@ fn worker_that_was_away_hears_which_jobs_were_cancelled_without_a_savepoint() {
 }
 
 #[test]
-fn part_that_has_read_its_inputs_does_not_read_them_again_for_another_text() {
+fn finished_part_does_not_reread_its_inputs_for_a_new_revision() {
     let mut cluster = Cluster::site("plant-a", Tier::Gateway);
     cluster.start("w1", 4);
     cluster.replan = Some(plan(EVERY_SECOND, 1, &[]));
@@ -227,7 +227,7 @@ fn part_that_has_read_its_inputs_does_not_read_them_again_for_another_text() {
 }
 
 #[test]
-fn parts_of_a_job_that_has_failed_wait_for_one_that_starts_from_its_last_checkpoint() {
+fn parts_of_a_failed_job_wait_for_a_successor_from_its_last_checkpoint() {
     let (mut cluster, gateway, first) = divided();
     answer(&mut cluster, Request::CancelJob(CancelJobRequest { job: first, dry_run: false })).expect("cancelled");
     let settings = format!("{EVERY_SECOND} SET 'restart-strategy.type' = 'none';");
@@ -280,7 +280,7 @@ fn job_that_runs_at_sites_only_runs_until_it_is_ended() {
         let error = answer(&mut cluster, request).expect_err("there is nothing to save");
         assert!(error.message.contains("no operators here"), "{error}");
     }
-    // Another text gives it something to do here, and the next one takes it away again.
+    // A new revision adds operators in this cluster, and the next one removes them again.
     cluster.start("w1", 4);
     cluster.replan = Some(plan(EVERY_SECOND, 1, &[]));
     submit(&mut cluster, SubmitRequest { replace: job.clone(), ..text("a") }).expect("it fits");
@@ -315,7 +315,7 @@ fn job_that_reads_only_sites_ends_when_the_inputs_of_all_have_ended() {
 }
 
 #[test]
-fn part_that_is_no_longer_for_a_site_first_sends_what_it_has_read() {
+fn part_removed_from_a_site_drains_first() {
     let (mut cluster, gateway, job) = divided();
     gateway.hang_up(&mut cluster);
     let mut device = Machine::new("plant-a", "device", 2, 1);
@@ -333,7 +333,7 @@ fn part_that_is_no_longer_for_a_site_first_sends_what_it_has_read() {
 }
 
 #[test]
-fn text_on_trial_completes_its_first_checkpoint_also_while_the_job_waits_for_its_sites() {
+fn trial_revision_completes_its_first_checkpoint_while_waiting_for_sites() {
     let (mut cluster, gateway, job) = divided();
     cluster.pass(1_000);
     submit(&mut cluster, SubmitRequest { replace: job.clone(), ..text(OTHER) }).expect("it fits");

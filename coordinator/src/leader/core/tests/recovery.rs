@@ -1,4 +1,4 @@
-//! What happens when a task, a worker, a stream or the leader itself is lost.
+//! Tests of recovery after the loss of a task, a worker, a stream or the leader.
 
 use super::script::{COPIES, COUNTS, Cluster, plan};
 use crate::meta::JobState;
@@ -11,7 +11,7 @@ fn two_workers() -> Cluster {
     Cluster::running(EVERY_SECOND, 2, &[("w1", 2), ("w2", 2)])
 }
 
-/// The regions on workers of their own.
+/// A cluster in which each region runs on its own worker.
 fn apart() -> Cluster {
     let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 1), ("w2", 1)]);
     assert_ne!(cluster.places(COUNTS), cluster.places(COPIES));
@@ -20,7 +20,7 @@ fn apart() -> Cluster {
 }
 
 #[test]
-fn job_waits_with_the_reason_until_a_worker_comes() {
+fn job_is_pending_with_a_reason_until_a_worker_connects() {
     let mut cluster = Cluster::new();
     cluster.submit("j", &plan("", 2, &[]));
     cluster.pass(20);
@@ -39,7 +39,7 @@ fn job_waits_with_the_reason_until_a_worker_comes() {
 }
 
 #[test]
-fn job_runs_once_all_its_workers_have_said_so() {
+fn job_is_running_once_all_its_workers_report_running() {
     let mut cluster = Cluster::new();
     cluster.start("w1", 2);
     cluster.start("w2", 2);
@@ -69,7 +69,7 @@ fn two_jobs_that_are_placed_at_once_do_not_get_the_same_slots() {
 }
 
 #[test]
-fn region_whose_worker_went_while_it_was_placed_starts_again() {
+fn region_restarts_if_its_worker_is_lost_during_placement() {
     let mut cluster = Cluster::new();
     cluster.start("w1", 2);
     cluster.stop_log();
@@ -113,7 +113,7 @@ fn lost_worker_restarts_only_the_regions_that_ran_there() {
 fn first_cause_is_kept_until_the_job_runs_again() {
     let mut cluster = two_workers();
     cluster.fails("w1", COUNTS, "the disk is full");
-    // What follows is fallout: the other worker's tasks lose their channels.
+    // The next failure is a consequence of the first: the other worker's tasks lose their channels.
     cluster.fails("w2", COPIES, "a channel broke");
     let job = cluster.job("j");
     assert_eq!(job.state, JobState::Restarting);
@@ -125,7 +125,7 @@ fn first_cause_is_kept_until_the_job_runs_again() {
 }
 
 #[test]
-fn job_that_is_not_to_restart_fails_with_its_cause_and_leaves_its_slots() {
+fn job_without_restarts_fails_with_its_cause_and_frees_its_slots() {
     let mut cluster = Cluster::running("SET 'restart-strategy.type' = 'none';", 2, &[("w1", 2), ("w2", 2)]);
     cluster.forget();
     cluster.fails("w1", COPIES, "the disk is full");
@@ -138,7 +138,7 @@ fn job_that_is_not_to_restart_fails_with_its_cause_and_leaves_its_slots() {
 }
 
 #[test]
-fn new_leader_redeploys_nothing_that_still_runs_and_gives_up_what_was_in_flight() {
+fn new_leader_keeps_running_tasks_and_aborts_in_flight_checkpoints() {
     let mut cluster = two_workers();
     cluster.pass(1_000);
     cluster.worker("w2").acks = false;
@@ -153,7 +153,7 @@ fn new_leader_redeploys_nothing_that_still_runs_and_gives_up_what_was_in_flight(
     cluster.dial("w2");
     assert_eq!(before, (cluster.incarnation(COUNTS), cluster.incarnation(COPIES), cluster.job("j").restarts));
     assert!(cluster.lines("deploy").is_empty() && cluster.lines("cancel").is_empty(), "{:#?}", cluster.said);
-    // Each worker learns what is complete, and that no epoch up to the reserved ones will be.
+    // Each worker learns which checkpoint is complete, and that all later reserved epochs are aborted.
     for line in ["w1: complete 1 0#1", "w2: complete 1 1#2", "w1: abort 33 1#2", "w2: abort 33 0#1"] {
         cluster.at(line);
     }
@@ -162,7 +162,7 @@ fn new_leader_redeploys_nothing_that_still_runs_and_gives_up_what_was_in_flight(
 }
 
 #[test]
-fn no_two_leaders_give_out_the_same_epoch() {
+fn no_two_leaders_use_the_same_epoch() {
     let mut cluster = two_workers();
     let mut given: Vec<u64> = Vec::new();
     for _ in 0..4 {
@@ -223,7 +223,7 @@ fn late_events_of_an_old_deployment_change_nothing() {
     cluster.ends(COPIES);
     let before = cluster.core.meta().clone();
     cluster.forget();
-    // Were they heard, all subtasks would have ended, and the job would take its last checkpoint.
+    // If these events were accepted, all subtasks would count as ended and the job would take its final checkpoint.
     for subtask in &subtasks {
         cluster.says_of("w2", old.clone(), Event::Ended { subtask: *subtask });
         cluster.says_of("w2", old.clone(), Event::Committed { epoch: Epoch(9), subtask: *subtask });
@@ -242,13 +242,13 @@ fn worker_that_comes_back_in_time_keeps_its_tasks_and_learns_what_it_has_missed(
     let mut cluster = two_workers();
     cluster.pass(1_000);
     cluster.hang_up("w2");
-    // Triggered, and nobody has told w2.
+    // A checkpoint is triggered, but w2 does not receive the trigger.
     cluster.pass(1_000);
     cluster.forget();
     cluster.dial("w2");
     assert!(cluster.at("w2: complete 1 0#1") < cluster.at("w2: trigger 2 0#1"), "{:#?}", cluster.said);
     assert_eq!(cluster.lines("complete 2").len(), 4, "{:#?}", cluster.said);
-    // One is given up while it is away.
+    // A checkpoint is aborted while the worker is disconnected.
     cluster.hang_up("w2");
     cluster.pass(1_000);
     let subtask = cluster.core.runs[&JobId("j".into())].machine.missing()[0];
@@ -262,7 +262,7 @@ fn worker_that_comes_back_in_time_keeps_its_tasks_and_learns_what_it_has_missed(
 }
 
 #[test]
-fn worker_that_was_away_when_a_checkpoint_failed_is_told() {
+fn reconnected_worker_is_notified_of_a_failed_checkpoint() {
     let settings = format!("{EVERY_SECOND} SET 'execution.checkpointing.tolerable-failed-checkpoints' = '3';");
     let mut cluster = Cluster::running(&settings, 2, &[("w1", 2), ("w2", 2)]);
     cluster.hang_up("w2");
@@ -282,7 +282,7 @@ fn deploy_that_was_lost_with_its_stream_is_sent_again() {
     cluster.stop_log();
     cluster.submit("j", &plan("", 1, &[]));
     cluster.log_once();
-    // The leader's order goes to a stream that nobody reads any more.
+    // The leader's command is sent on a stream that the worker no longer reads.
     let session = cluster.worker("w1").session.take();
     cluster.start_log();
     assert_eq!(cluster.lines("w1: deploy").len(), 2);
@@ -297,7 +297,7 @@ fn failed_tasks_whose_worker_missed_the_cancel_are_cancelled_when_it_comes_back(
     let mut cluster = apart();
     let lost = if cluster.places(COUNTS).contains("w1") { "w1" } else { "w2" };
     cluster.hang_up(lost);
-    // Its tasks fail while it is away, and it is away for too long.
+    // The worker's tasks fail while it is disconnected, and it stays disconnected past the timeout.
     cluster.worker(lost).held.values_mut().for_each(|(phase, _)| *phase = Phase::Leaving);
     cluster.pass(10_000);
     cluster.forget();
@@ -306,7 +306,7 @@ fn failed_tasks_whose_worker_missed_the_cancel_are_cancelled_when_it_comes_back(
 }
 
 #[test]
-fn second_worker_of_an_id_is_refused_while_the_first_is_there() {
+fn duplicate_worker_id_is_refused_while_the_first_is_connected() {
     let mut cluster = two_workers();
     let first = cluster.worker("w1").session;
     let held = std::mem::take(&mut cluster.worker("w1").held);
@@ -318,7 +318,7 @@ fn second_worker_of_an_id_is_refused_while_the_first_is_there() {
     (first_worker.session, first_worker.held, first_worker.boot) = (first, held, 1);
     cluster.pass(1_000);
     assert_eq!(cluster.lines("complete 1").len(), 4, "the first goes on: {:#?}", cluster.said);
-    // A new stream of the same process takes the place of the old one, which may be dead already.
+    // A new stream from the same process replaces the old one, which may already be dead.
     cluster.dial("w1");
     assert_eq!(cluster.lines(&format!("close {}", first.expect("connected").0)).len(), 1);
     assert_eq!((cluster.job("j").state, cluster.job("j").restarts), (JobState::Running, 0));
@@ -327,7 +327,7 @@ fn second_worker_of_an_id_is_refused_while_the_first_is_there() {
 #[test]
 fn coordinator_that_is_restored_from_a_backup_leads_workers_that_remember_higher_terms() {
     let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 2)]);
-    // What the backup does not have: later leaders, and newer deployments of the job.
+    // Create history that the backup lacks: later leaders, and newer deployments of the job.
     let worker = cluster.worker("w1");
     worker.term = 9;
     let newer = |mut id: DeploymentId| {
@@ -345,7 +345,7 @@ fn coordinator_that_is_restored_from_a_backup_leads_workers_that_remember_higher
     cluster.pass(5_000);
     assert_eq!(cluster.job("j").state, JobState::Running);
     assert!(cluster.incarnation(COUNTS).min(cluster.incarnation(COPIES)) > held, "workers ignore older deployments");
-    // The next leader is above it, too.
+    // The next leader's term is higher than the workers' term too.
     cluster.worker("w1").term = 11;
     cluster.restart_leader();
     cluster.dial("w1");

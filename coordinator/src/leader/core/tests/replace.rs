@@ -1,4 +1,4 @@
-//! A job gets another text in place: what is checked before, how it starts, and when it goes back.
+//! Tests of replacing a job's SQL in place: the checks, the start of the new revision, and rollback.
 
 use super::super::RequestId;
 use super::script::{COPIES, COUNTS, Cluster, SQL, plan_of};
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 const EVERY_SECOND: &str = "SET 'execution.checkpointing.interval' = '1 s';";
 
-/// Another filter, and the regions the other way round.
+/// SQL with a different filter, and with the regions in reverse order.
 const OTHER: &str = "
 CREATE TABLE a (k BIGINT, v BIGINT) WITH ('connector' = 'datagen');
 CREATE TABLE counts (k BIGINT, n BIGINT) WITH ('connector' = 'blackhole');
@@ -23,7 +23,7 @@ INSERT INTO copies SELECT k, v FROM b WHERE v > 3;
 INSERT INTO counts SELECT k, COUNT(*) FROM a GROUP BY k;
 ";
 
-/// Without what counts.
+/// SQL without the counting query.
 const LESS: &str = "
 CREATE TABLE b (k BIGINT, v BIGINT) WITH ('connector' = 'datagen');
 CREATE TABLE copies (k BIGINT, v BIGINT) WITH ('connector' = 'blackhole');
@@ -54,7 +54,7 @@ fn replace(cluster: &mut Cluster, sql: &str) -> SubmitResponse {
     }
 }
 
-/// Revision, and what became of the last replacement.
+/// The job's revision, and the revision and outcome of its last replacement.
 fn stands(cluster: &Cluster) -> (u32, u32, Stage) {
     let job = cluster.job("j");
     let last = job.replacement.clone().expect("one was asked for");
@@ -69,19 +69,19 @@ fn given_up(cluster: &Cluster) -> String {
 }
 
 #[test]
-fn same_text_changes_nothing() {
+fn same_sql_changes_nothing() {
     let mut cluster = running(&[("w1", 4)]);
     let before = cluster.core.meta().clone();
     let response = replace(&mut cluster, SQL);
     assert!(response.unchanged && response.revision == 1 && !response.plan.is_empty(), "{response:?}");
     assert_eq!((cluster.core.meta(), cluster.said.len()), (&before, 0));
-    // Another parallelism is a change.
+    // A different parallelism counts as a change.
     let id = ask(&mut cluster, SubmitRequest { parallelism: Some(2), ..request(SQL) });
     assert!(matches!(&cluster.replies[&id], Ok(Response::Submit(response)) if !response.unchanged));
 }
 
 #[test]
-fn other_text_starts_whole_from_a_checkpoint_and_counts_when_it_has_completed_one() {
+fn new_revision_starts_from_a_checkpoint_and_is_final_after_its_first() {
     let mut cluster = running(&[("w1", 4)]);
     let response = replace(&mut cluster, OTHER);
     assert_eq!((response.revision, response.unchanged), (2, false));
@@ -114,8 +114,8 @@ fn other_text_starts_whole_from_a_checkpoint_and_counts_when_it_has_completed_on
 }
 
 #[test]
-fn text_that_fails_before_its_first_checkpoint_is_given_up_for_the_one_before() {
-    // Also one that may not restart.
+fn revision_that_fails_before_its_first_checkpoint_is_rolled_back() {
+    // This also applies to a job whose restart strategy forbids restarts.
     for settings in ["", "SET 'restart-strategy.type' = 'none';"] {
         let mut cluster = running(&[("w1", 2), ("w2", 2)]);
         let text = format!("{settings}{OTHER}");
@@ -135,11 +135,11 @@ fn text_that_fails_before_its_first_checkpoint_is_given_up_for_the_one_before() 
 }
 
 #[test]
-fn worker_that_is_lost_takes_no_text_back() {
+fn lost_worker_does_not_cause_a_rollback() {
     let mut cluster = running(&[("w1", 4), ("w2", 4)]);
     replace(&mut cluster, OTHER);
     let lost = if cluster.places(0).contains("w1") { "w1" } else { "w2" };
-    // Its neighbours notice first.
+    // The other workers' tasks notice the loss first.
     cluster.fails(lost, 0, "the channel from w3 broke");
     cluster.kill(lost);
     cluster.dial(lost);
@@ -150,7 +150,7 @@ fn worker_that_is_lost_takes_no_text_back() {
 }
 
 #[test]
-fn regions_that_fail_together_take_the_job_back_once() {
+fn regions_that_fail_together_cause_one_rollback() {
     let mut cluster = running(&[("w1", 1), ("w2", 1)]);
     replace(&mut cluster, OTHER);
     cluster.stop_log();
@@ -170,7 +170,7 @@ fn regions_that_fail_together_take_the_job_back_once() {
 }
 
 #[test]
-fn failure_behind_the_last_ack_does_not_take_a_text_back_whose_checkpoint_is_complete() {
+fn failure_after_the_last_ack_does_not_roll_back_a_checkpointed_revision() {
     for complete in [true, false] {
         let mut cluster = running(&[("w1", 4)]);
         replace(&mut cluster, OTHER);
@@ -180,7 +180,7 @@ fn failure_behind_the_last_ack_does_not_take_a_text_back_whose_checkpoint_is_com
         let away = ef_proto::error::Error::new(Code::Unavailable, "the store is away");
         cluster.start_store(if complete { Ok(()) } else { Err(away) });
         cluster.pass(500);
-        // Once the new text has a complete checkpoint, the job does not go back behind it.
+        // Once the new revision has completed a checkpoint, the job is not rolled back.
         let expected = if complete { (2, 2, Stage::Running) } else { (1, 2, Stage::GivenUp(String::new())) };
         match complete {
             true => assert_eq!(stands(&cluster), expected),
@@ -190,7 +190,7 @@ fn failure_behind_the_last_ack_does_not_take_a_text_back_whose_checkpoint_is_com
 }
 
 #[test]
-fn replacement_and_the_way_back_outlive_the_leader() {
+fn replacement_and_rollback_survive_a_leader_change() {
     let mut cluster = running(&[("w1", 4)]);
     cluster.worker("w1").acks = false;
     replace(&mut cluster, OTHER);
@@ -208,7 +208,7 @@ fn replacement_and_the_way_back_outlive_the_leader() {
 }
 
 #[test]
-fn text_without_periodic_checkpoints_takes_its_first_after_a_while() {
+fn revision_without_periodic_checkpoints_still_takes_its_first() {
     let mut cluster = running(&[("w1", 4)]);
     cluster.replan = Some(plan_of(&format!("SET 'execution.checkpointing.interval' = '0 s'; {OTHER}"), 1, &[]));
     cluster.ask(Request::Submit(request(OTHER)));
@@ -221,14 +221,14 @@ fn text_without_periodic_checkpoints_takes_its_first_after_a_while() {
 }
 
 #[test]
-fn broken_job_is_mended_without_a_checkpoint() {
+fn failing_job_is_replaced_without_a_checkpoint() {
     let mut cluster = running(&[("w1", 4)]);
     cluster.blames("w1", COPIES, "a bad row");
     assert_eq!(cluster.job("j").state, JobState::Restarting);
     replace(&mut cluster, OTHER);
     assert_eq!(cluster.job("j").state, JobState::Running, "{:#?}", cluster.said);
     assert_eq!(cluster.lines("deploy from 1").len(), 2, "{:#?}", cluster.said);
-    // One that fails again and again, and was asked for while it was being deployed.
+    // A job that keeps failing, whose replacement was requested while it was being deployed.
     cluster.pass(1_000);
     cluster.worker("w1").runs = false;
     cluster.blames("w1", COPIES, "another");
@@ -242,7 +242,7 @@ fn broken_job_is_mended_without_a_checkpoint() {
 }
 
 #[test]
-fn workers_know_that_a_text_is_on_trial_and_when_it_is_not() {
+fn workers_know_whether_a_revision_is_on_trial() {
     let on_trial = |cluster: &Cluster| -> BTreeSet<bool> {
         let plans = cluster.workers["w1"].held.values().map(|(_, deploy)| Plan::decode(&deploy.plan).expect("a plan"));
         plans.map(|plan| plan.config.contains_key(ON_TRIAL)).collect()
@@ -263,7 +263,7 @@ fn workers_know_that_a_text_is_on_trial_and_when_it_is_not() {
 }
 
 #[test]
-fn job_without_a_place_is_replaced_at_once() {
+fn unscheduled_job_is_replaced_immediately() {
     let mut cluster = Cluster::new();
     cluster.start("w1", 1);
     cluster.submit("j", &plan_of(SQL, 1, &[]));
@@ -286,7 +286,7 @@ fn dry_run_is_checked_and_changes_nothing() {
 }
 
 #[test]
-fn state_that_has_come_since_the_submission_is_not_lost_silently() {
+fn state_created_since_the_submission_is_not_lost_silently() {
     for lets_state_go in [false, true] {
         let mut cluster = running(&[("w1", 4)]);
         cluster.worker("w1").state = vec![1];
@@ -303,7 +303,7 @@ fn state_that_has_come_since_the_submission_is_not_lost_silently() {
 }
 
 #[test]
-fn what_a_new_text_has_no_place_for_is_an_event_once_there_is_no_way_back() {
+fn dropped_state_is_an_event_once_rollback_is_impossible() {
     let losses = |cluster: &Cluster| -> Vec<String> {
         let events = cluster.job("j").events.iter().filter(|event| event.kind == "LOSS");
         events.map(|event| event.message.clone()).collect()
@@ -328,7 +328,7 @@ fn what_a_new_text_has_no_place_for_is_an_event_once_there_is_no_way_back() {
 }
 
 #[test]
-fn sinks_that_go_publish_their_last_rows_first() {
+fn removed_sinks_commit_their_last_rows_first() {
     for how in ["they do", "their server is away", "they fail"] {
         let mut cluster = running(&[("w1", 4)]);
         cluster.worker("w1").commits = false;
@@ -363,7 +363,7 @@ fn sinks_that_go_publish_their_last_rows_first() {
 }
 
 #[test]
-fn one_change_at_a_time_but_a_text_on_trial_can_be_replaced() {
+fn one_change_at_a_time_but_a_trial_revision_can_be_replaced() {
     let mut cluster = running(&[("w1", 4)]);
     cluster.worker("w1").acks = false;
     replace(&mut cluster, OTHER);
@@ -398,7 +398,7 @@ fn stop_and_cancel_overtake_a_replacement() {
         let id = ask(&mut cluster, request(LESS));
         assert_eq!(cluster.replies[&id].as_ref().expect_err("too late").code, Code::Conflict);
     }
-    // On trial: the old text ends the job, if the new one cannot.
+    // During the trial, the previous revision finishes the job if the new one cannot.
     let mut cluster = running(&[("w1", 4)]);
     replace(&mut cluster, OTHER);
     cluster.ask(Request::StopJob(StopJobRequest { job: "j".into(), ..StopJobRequest::default() }));
@@ -423,7 +423,7 @@ fn job_at_its_end_is_not_replaced() {
 }
 
 #[test]
-fn old_deployments_have_no_say_in_the_new_text() {
+fn old_deployments_do_not_affect_the_new_revision() {
     let mut cluster = running(&[("w1", 4)]);
     let old: Vec<_> = cluster.workers["w1"].held.iter().map(|(id, (_, deploy))| (id.clone(), deploy.clone())).collect();
     replace(&mut cluster, OTHER);
@@ -441,7 +441,7 @@ fn old_deployments_have_no_say_in_the_new_text() {
 }
 
 #[test]
-fn sinks_that_go_publish_first_also_after_the_loss_of_a_worker_with_several_regions() {
+fn removed_sinks_commit_first_after_losing_a_worker_with_several_regions() {
     let mut cluster = running(&[("w1", 4)]);
     cluster.worker("w1").commits = false;
     replace(&mut cluster, LESS);
@@ -452,7 +452,7 @@ fn sinks_that_go_publish_first_also_after_the_loss_of_a_worker_with_several_regi
     cluster.forget();
     cluster.dial("w1");
     cluster.pass(5_000);
-    // The old text starts once more and publishes, then the new one starts from the next checkpoint.
+    // The previous revision starts once more and commits, then the new one starts from the next checkpoint.
     assert_eq!(cluster.lines("w1: deploy from 2").len(), 2, "{:#?}", cluster.said);
     assert_eq!(stands(&cluster), (2, 2, Stage::Running), "{:#?}", cluster.said);
 }

@@ -1,4 +1,4 @@
-//! What people ask for: rescale, drain, cancel, stop, and what happens when these meet.
+//! Tests of user requests (rescale, drain, cancel, stop) and of races between them.
 
 use super::script::{COPIES, COUNTS, Cluster, plan};
 use crate::leader::mailbox::{Request, Response};
@@ -31,14 +31,14 @@ fn stop() -> Request {
     Request::StopJob(StopJobRequest { job: "j".into(), savepoint: None, drain: false, dry_run: false, force: false })
 }
 
-/// Subtasks of a region's tasks.
+/// The number of subtasks of a region's tasks.
 fn width(cluster: &Cluster, region: u32) -> usize {
     let operators = cluster.job("j").regions[&region].tasks.keys().map(|task| task.index);
     operators.max().map_or(0, |index| index as usize + 1)
 }
 
 #[test]
-fn process_of_a_single_job_takes_no_other_and_no_new_text() {
+fn single_job_process_accepts_no_other_job_and_no_new_revision() {
     let mut cluster = Cluster::alone();
     for replace in ["", "j"] {
         let request = SubmitRequest { replace: replace.into(), ..SubmitRequest::default() };
@@ -57,7 +57,7 @@ fn rescale_restarts_only_what_changes_and_from_a_checkpoint_of_its_own() {
     let id = cluster.ask(rescale(2));
     let Some(Ok(Response::RescaleJob(response))) = cluster.replies.get(&id) else { panic!("{:?}", cluster.replies) };
     assert!(response.restarting > 0 && response.untouched > 0, "{response:?}");
-    // The scripted cluster is as quick as it can be: the checkpoint and the deployment are done.
+    // The scripted cluster responds instantly, so the checkpoint and the deployment are already done.
     assert!(cluster.at("record 2") < cluster.at("w1: deploy from 2 0#3"), "{:#?}", cluster.said);
     assert_eq!(cluster.lines("cancel"), ["w1: cancel 0#1"]);
     assert_eq!((width(&cluster, COUNTS), width(&cluster, COPIES)), (2, 1));
@@ -94,7 +94,7 @@ fn one_rescale_at_a_time() {
 }
 
 #[test]
-fn rescale_whose_checkpoint_fails_is_given_up_and_one_that_is_interrupted_is_not() {
+fn rescale_is_aborted_if_its_checkpoint_fails_but_not_if_interrupted() {
     let mut cluster = Cluster::running(TOLERANT, 1, &[("w1", 4)]);
     cluster.replan = Some(plan(TOLERANT, 2, &[]));
     cluster.worker("w1").acks = false;
@@ -117,7 +117,7 @@ fn rescale_whose_checkpoint_fails_is_given_up_and_one_that_is_interrupted_is_not
 }
 
 #[test]
-fn rescale_outlives_the_leader_that_promised_it() {
+fn rescale_survives_a_leader_change() {
     let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     cluster.replan = Some(plan(EVERY_SECOND, 2, &[]));
     cluster.worker("w1").acks = false;
@@ -142,14 +142,14 @@ fn job_that_does_not_fit_is_made_to_fit_by_a_rescale() {
 }
 
 #[test]
-fn stop_overtakes_a_rescale_that_is_on_its_way() {
+fn stop_overtakes_a_pending_rescale() {
     for recorded in [false, true] {
         let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
         cluster.replan = Some(plan(EVERY_SECOND, 2, &[]));
         cluster.stop_store();
         cluster.ask(rescale(2));
         if recorded {
-            // The stop is decided before the rescale proceeds, and was asked for when its checkpoint was complete.
+            // The stop is requested after the rescale's checkpoint completes, and is committed before the rescale proceeds.
             cluster.stop_log();
             cluster.ask(stop());
             cluster.start_store(Ok(()));
@@ -168,7 +168,7 @@ fn stop_overtakes_a_rescale_that_is_on_its_way() {
 }
 
 #[test]
-fn rescale_that_meets_the_last_checkpoint_is_forgotten_with_the_job() {
+fn rescale_during_the_final_checkpoint_is_dropped() {
     let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     cluster.replan = Some(plan(EVERY_SECOND, 2, &[]));
     cluster.worker("w1").commits = false;
@@ -224,7 +224,7 @@ fn drain_does_not_forget_the_rescale_that_waits() {
 }
 
 #[test]
-fn cancelled_job_leaves_at_once_and_frees_its_slots() {
+fn cancelled_job_ends_immediately_and_frees_its_slots() {
     let mut cluster = Cluster::running(EVERY_SECOND, 2, &[("w1", 2), ("w2", 2)]);
     cluster.submit("k", &plan("", 2, &[]));
     cluster.pass(20);
@@ -253,7 +253,7 @@ fn rescale_whose_checkpoint_comes_after_the_cancel_is_forgotten() {
 }
 
 #[test]
-fn worker_that_was_away_when_its_job_was_cancelled_is_told_when_it_comes_back() {
+fn reconnected_worker_learns_that_its_job_was_cancelled() {
     let mut cluster = Cluster::running(EVERY_SECOND, 2, &[("w1", 2), ("w2", 2)]);
     cluster.hang_up("w2");
     cluster.ask(Request::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }));

@@ -1,5 +1,6 @@
-//! A scripted cluster around the rules: log and store answer at once unless they are told to stand still, workers do
-//! what the test says, and time stands still unless it is moved. What happened is kept in words, in its order.
+//! A scripted cluster around the leader's state machine. The log and the store respond immediately unless the test
+//! pauses them, workers do what the test specifies, and time only advances explicitly. Everything that happens is
+//! recorded in order, as lines of text.
 
 use super::super::{Config, Core, Effect, Event, ProposalId, RequestId};
 use crate::leader::SessionId;
@@ -19,7 +20,7 @@ use rand::rngs::SmallRng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Two regions: one that counts by key, and one that only passes rows on.
+/// SQL with two regions: one counts by key, and one only forwards rows.
 pub const SQL: &str = "
 CREATE TABLE a (k BIGINT, v BIGINT) WITH ('connector' = 'datagen');
 CREATE TABLE counts (k BIGINT, n BIGINT) WITH ('connector' = 'blackhole');
@@ -40,7 +41,7 @@ impl ModelInspector for NoModels {
     }
 }
 
-/// `overrides`: of operators by a part of their name.
+/// Plans [`SQL`]. `overrides` sets the parallelism of operators, matched by a part of their name.
 pub fn plan(settings: &str, parallelism: u32, overrides: &[(&str, u32)]) -> Plan {
     plan_of(&format!("{settings}{SQL}"), parallelism, overrides)
 }
@@ -59,18 +60,18 @@ pub fn plan_of(sql: &str, parallelism: u32, overrides: &[(&str, u32)]) -> Plan {
 #[derive(Default)]
 pub struct Worker {
     pub session: Option<SessionId>,
-    /// The highest one that it has seen.
+    /// The highest term that the worker has seen.
     pub term: u64,
     pub boot: u64,
     pub slots: u32,
-    /// None: cloud.
+    /// The worker's tier. None means cloud.
     pub tier: Option<Tier>,
     pub held: BTreeMap<DeploymentId, (Phase, Deploy)>,
-    /// Says Running to a Deploy, acks a Trigger, commits a Complete.
+    /// Whether the worker answers a Deploy with Running. The next two fields: whether it acks a Trigger and commits on Complete.
     pub runs: bool,
     pub acks: bool,
     pub commits: bool,
-    /// What every subtask has in a checkpoint.
+    /// The state that every subtask reports in a checkpoint.
     pub state: Vec<u8>,
     pub contents: Option<Contents>,
 }
@@ -86,20 +87,21 @@ pub struct Cluster {
     log_stands_still: bool,
     proposed: VecDeque<(ProposalId, Command)>,
     store_stands_still: bool,
-    /// How many objects the next sweeps delete; None: the store is away. None left: nothing to delete.
+    /// The results of the next sweeps: the number of deleted objects, or None if the store is unreachable. Once it is
+    /// empty, sweeps delete nothing.
     pub sweeps: VecDeque<Option<usize>>,
     puts: VecDeque<(JobId, Arc<Manifest>)>,
     pub store: BTreeMap<(JobId, Epoch), Arc<Manifest>>,
     pub workers: BTreeMap<&'static str, Worker>,
     pub replies: BTreeMap<RequestId, Result<Response, Error>>,
-    /// Everything that went out, in words.
+    /// A line of text for every effect that the leader has emitted.
     pub said: Vec<String>,
     pub copies: Vec<(String, Epoch)>,
-    /// Copies of savepoints fail with it.
+    /// If set, savepoint copies fail with this error.
     pub copy_error: Option<Error>,
-    /// What a rescale or another text makes of the job.
+    /// The plan that the next rescale or new revision yields.
     pub replan: Option<Plan>,
-    /// How the last text was to be divided.
+    /// How the last submitted SQL was to be split across tiers.
     pub cut: Option<Cut>,
     sessions: u64,
     requests: u64,
@@ -110,12 +112,12 @@ impl Cluster {
         Cluster::with(Config::new("state"))
     }
 
-    /// As `efctl run` leads its job.
+    /// A cluster configured like `efctl run`, for a single job.
     pub fn alone() -> Cluster {
         Cluster::with(Config { alone: true, ..Config::new("state") })
     }
 
-    /// A coordinator below another one.
+    /// A cluster whose coordinator is a site with a parent.
     pub fn site(name: &str, tier: Tier) -> Cluster {
         Cluster::with(Config { tier, site: name.into(), ..Config::new("state") })
     }
@@ -148,7 +150,7 @@ impl Cluster {
         cluster
     }
 
-    /// With these workers of that many slots, and the job `j` running on them.
+    /// A cluster with the given workers and slot counts, and the job `j` running on them.
     pub fn running(settings: &str, parallelism: u32, workers: &[(&'static str, u32)]) -> Cluster {
         let mut cluster = Cluster::new();
         for (worker, slots) in workers {
@@ -168,7 +170,7 @@ impl Cluster {
         }
     }
 
-    /// Lets time pass as the leader's loop sees it: in small steps, workers that are connected alive at each.
+    /// Advances time in small ticks, with a sign of life from every connected worker at each.
     pub fn pass(&mut self, ms: u64) {
         for _ in 0..ms / STEP_MS {
             self.moment(STEP_MS);
@@ -283,13 +285,13 @@ impl Cluster {
         self.log_stands_still = true;
     }
 
-    /// What was proposed is decided now.
+    /// Resumes the log and commits everything that was proposed.
     pub fn start_log(&mut self) {
         self.log_stands_still = false;
         self.log_once();
     }
 
-    /// What was proposed so far is decided; what follows from it waits.
+    /// Commits what has been proposed so far; any resulting proposals stay pending.
     pub fn log_once(&mut self) {
         let mut events = VecDeque::new();
         for (id, command) in std::mem::take(&mut self.proposed) {
@@ -302,7 +304,7 @@ impl Cluster {
         self.store_stands_still = true;
     }
 
-    /// What waits for the store goes through, or fails.
+    /// Resumes the store; its pending writes end with `result`.
     pub fn start_store(&mut self, result: Result<(), Error>) {
         self.store_stands_still = false;
         for (job, manifest) in std::mem::take(&mut self.puts) {
@@ -343,7 +345,7 @@ impl Cluster {
         self.said.push(format!("{to}: {what} {}#{}", deployment.region, deployment.incarnation));
         let (_, worker) = self.workers.iter_mut().find(|(name, _)| **name == to).expect("a worker of the test");
         if worker.session != Some(session) {
-            return; // lost with its stream
+            return; // the command is lost with its stream
         }
         for event in worker.obey(&deployment, command) {
             let report = Report::Event { deployment: deployment.clone(), event };
@@ -351,7 +353,7 @@ impl Cluster {
         }
     }
 
-    /// A worker that does everything it is told to.
+    /// Starts a worker that obeys every command.
     pub fn start(&mut self, id: &'static str, slots: u32) {
         self.start_in(id, slots, Tier::Cloud);
     }
@@ -381,7 +383,7 @@ impl Cluster {
         }
     }
 
-    /// Opens a stream, and repeats that what runs does run.
+    /// Connects a worker, which reports its running deployments again.
     pub fn dial(&mut self, id: &'static str) {
         self.sessions += 1;
         let session = SessionId(self.sessions);
@@ -395,14 +397,14 @@ impl Cluster {
         }
     }
 
-    /// The stream breaks, and the leader is told.
+    /// Breaks a worker's stream and notifies the leader.
     pub fn hang_up(&mut self, id: &'static str) {
         if let Some(session) = self.worker(id).session.take() {
             self.step(Event::Disconnected { worker: WorkerId(id.into()), session });
         }
     }
 
-    /// Everything it ran is lost; its stream breaks.
+    /// Kills a worker: its deployments are lost and its stream breaks.
     pub fn kill(&mut self, id: &'static str) {
         self.hang_up(id);
         let worker = self.worker(id);
@@ -414,7 +416,7 @@ impl Cluster {
         self.workers.get_mut(id).expect("a worker of the test")
     }
 
-    /// A report of the deployment that the worker holds of a region.
+    /// Reports an event of the worker's deployment of a region.
     pub fn says(&mut self, id: &'static str, region: u32, event: rpc::Event) {
         let held = self.workers[id].held.keys().rfind(|held| held.region == region);
         let deployment = held.expect("it holds one").clone();
@@ -432,13 +434,13 @@ impl Cluster {
         self.says(id, region, rpc::Event::Failed { operator: OperatorId(0), error });
     }
 
-    /// As `fails`, by an operator.
+    /// Like `fails`, but attributes the failure to an operator.
     pub fn blames(&mut self, id: &'static str, region: u32, message: &str) {
         let error = Error::new(Code::Invalid, message);
         self.says(id, region, rpc::Event::Failed { operator: OperatorId(7), error });
     }
 
-    /// All subtasks of a region have come to their end.
+    /// Reports that all subtasks of a region have reached the end of their input.
     pub fn ends(&mut self, region: u32) {
         let workers: Vec<&'static str> = self.workers.keys().copied().collect();
         for id in workers {
@@ -478,7 +480,7 @@ impl Cluster {
         id
     }
 
-    /// The leader's process is killed and starts anew; what was not decided is lost, streams break.
+    /// Kills and restarts the leader: uncommitted proposals are lost and streams break.
     pub fn restart_leader(&mut self) {
         self.proposed.clear();
         self.puts.clear();
@@ -500,13 +502,13 @@ impl Cluster {
         self.job("j").regions.get(&region).map(|deployed| deployed.incarnation)
     }
 
-    /// Workers of a region.
+    /// The workers that a region runs on.
     pub fn places(&self, region: u32) -> BTreeSet<String> {
         let region = self.job("j").regions.get(&region);
         region.into_iter().flat_map(|deployed| deployed.slots.keys()).map(|worker| worker.0.clone()).collect()
     }
 
-    /// The lines with these words, since the last call of `forget`.
+    /// The recorded lines that contain `words`, since the last call of `forget`.
     pub fn lines(&self, words: &str) -> Vec<&str> {
         self.said.iter().map(String::as_str).filter(|line| line.contains(words)).collect()
     }
@@ -515,7 +517,7 @@ impl Cluster {
         self.said.clear();
     }
 
-    /// Where in the history a line is.
+    /// The position of a line among the recorded lines.
     pub fn at(&self, line: &str) -> usize {
         let found = self.said.iter().position(|said| said == line);
         found.unwrap_or_else(|| panic!("`{line}` is not in {:#?}", self.said))
@@ -528,7 +530,7 @@ impl Worker {
             rpc::Command::Deploy(deploy) => {
                 self.held.retain(|held, _| (&held.job, held.region) != (&id.job, id.region));
                 let phase = if self.runs { Phase::Running } else { Phase::Starting };
-                // What the checkpoint holds is published first of all.
+                // On startup, first commit the pending rows of the restored checkpoint.
                 let restored = deploy.restore.as_ref().map(|manifest| manifest.epoch).filter(|_| self.commits);
                 let published = restored.map_or(Vec::new(), |epoch| commits(&deploy, id.region, epoch));
                 self.held.insert(id.clone(), (phase, *deploy));
@@ -557,7 +559,7 @@ impl Worker {
     }
 }
 
-/// The division of a text with a table in the lowest tier that there is.
+/// The tier split of a job that has a table in the lowest available tier.
 fn part(cut: &Cut) -> Part {
     let place =
         Constraint { tier: cut.tiers.first().copied().filter(|tier| *tier < cut.here), ..Constraint::default() };
@@ -579,7 +581,7 @@ fn part(cut: &Cut) -> Part {
     }
 }
 
-/// What its sinks say when they have published.
+/// The events that a deployment's sinks report after committing.
 pub fn commits(deploy: &Deploy, region: u32, epoch: Epoch) -> Vec<rpc::Event> {
     let plan = Plan::decode(&deploy.plan).expect("the leader's");
     let is_sink = |op: OperatorId| matches!(plan.operator(op).map(|op| &op.kind), Some(OperatorKind::Sink(_)));

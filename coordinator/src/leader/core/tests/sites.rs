@@ -1,4 +1,4 @@
-//! Sites below a coordinator, as its tests script them: a machine that dials and reports, and a job that is divided.
+//! Fixtures for tests with child sites: a scripted site that connects and reports, and a job that is split across tiers.
 
 mod above;
 mod links;
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 pub(super) const EVERY_SECOND: &str = "SET 'execution.checkpointing.interval' = '1 s';";
 pub(super) const OTHER: &str = "another text";
 
-/// One machine of a site, and the stream that it has.
+/// One machine of a site, with its control stream.
 pub(super) struct Machine {
     hello: SiteHello,
     link: Link,
@@ -46,7 +46,7 @@ impl Machine {
         answer(cluster, Request::SiteLost { site, link }).expect("always");
     }
 
-    /// Jobs and revisions.
+    /// The jobs and revisions that the site was asked to run.
     pub(super) fn wanted(&self) -> Vec<(String, u32)> {
         let list = self.told.borrow().clone().expect("the stream goes on");
         list.jobs.into_iter().map(|wanted| (wanted.job, wanted.revision)).collect()
@@ -76,7 +76,7 @@ pub(super) fn text(sql: &str) -> SubmitRequest {
     SubmitRequest { name: "pumps".into(), sql: sql.into(), ..SubmitRequest::default() }
 }
 
-/// A plan of which other places run everything.
+/// An empty plan, for a job that runs entirely in other tiers.
 pub(super) fn nothing() -> Plan {
     let Plan { name, max_parallelism, config, modules, .. } = plan(EVERY_SECOND, 1, &[]);
     let (operators, edges) = (Vec::new(), Vec::new());
@@ -93,7 +93,7 @@ pub(super) fn nothing() -> Plan {
     }
 }
 
-/// A cloud with one worker, a gateway, and a job that is divided between them.
+/// A cloud with one worker, a gateway, and a job that is split between them.
 pub(super) fn divided() -> (Cluster, Machine, String) {
     let mut cluster = Cluster::new();
     cluster.start("w1", 4);
@@ -110,7 +110,7 @@ pub(super) fn from_above(sql: &str) -> SubmitRequest {
     SubmitRequest { part: Some(Part { job: "pumps-1".into(), tiers, slices: true, ..Part::default() }), ..text(sql) }
 }
 
-/// Reads what sites send through their own coordinator.
+/// SQL that reads the rows which sites send through their coordinator.
 pub(super) const ABOVE: &str = "
 CREATE TABLE a (k BIGINT, v BIGINT) WITH ('connector' = 'bridge', 'stream' = 'pumps-1/00ab', 'listen' = '127.0.0.1:1');
 CREATE TABLE copies (k BIGINT, v BIGINT) WITH ('connector' = 'blackhole');

@@ -1,4 +1,4 @@
-//! Jobs that run and make no progress, and rows that reach no result, here and at sites.
+//! Tests of stalled jobs and of lost rows, in this cluster and at sites.
 
 use super::super::Event;
 use super::script::{COPIES, COUNTS, Cluster, SQL, plan};
@@ -28,7 +28,7 @@ fn events(cluster: &Cluster, id: &str, kind: &str) -> Vec<String> {
     events.map(|event| event.message.clone()).collect()
 }
 
-/// All subtasks say what they have counted. `change` gets the table of a source, and of others "".
+/// Makes all subtasks report their counters. `change` gets the table name for a source, and "" for other operators.
 fn all_say(cluster: &mut Cluster, change: impl Fn(&str, &mut SubtaskLoad)) {
     let run = cluster.core.runs.values().next().expect("one job");
     let load = |subtask: SubtaskId| {
@@ -47,7 +47,7 @@ fn all_say(cluster: &mut Cluster, change: impl Fn(&str, &mut SubtaskLoad)) {
     cluster.step(Event::Report { worker: WorkerId("w1".into()), session, report });
 }
 
-/// The source of table `a` says this of itself.
+/// Makes the source of table `a` report the metrics that `change` sets.
 fn reads(cluster: &mut Cluster, change: impl Fn(&mut SubtaskLoad)) {
     all_say(cluster, |table, load| {
         if table == "a" {
@@ -57,7 +57,7 @@ fn reads(cluster: &mut Cluster, change: impl Fn(&mut SubtaskLoad)) {
 }
 
 #[test]
-fn server_that_is_away_is_the_reason_until_it_is_back() {
+fn unreachable_server_is_the_stall_reason_until_it_returns() {
     let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     cluster.pass(3_000);
     assert_eq!(reason(&mut cluster), (String::new(), String::new()));
@@ -81,7 +81,7 @@ fn server_that_is_away_is_the_reason_until_it_is_back() {
 }
 
 #[test]
-fn checkpoints_that_fail_are_a_reason() {
+fn failing_checkpoints_are_a_stall_reason() {
     let tolerant = "SET 'execution.checkpointing.interval' = '1 s'; SET 'execution.checkpointing.timeout' = '2 s';
         SET 'execution.checkpointing.tolerable-failed-checkpoints' = '1000';";
     let mut cluster = Cluster::running(tolerant, 1, &[("w1", 4)]);
@@ -98,7 +98,7 @@ fn checkpoints_that_fail_are_a_reason() {
 }
 
 #[test]
-fn checkpoint_that_takes_long_names_whom_it_waits_for() {
+fn slow_checkpoint_names_the_operators_it_waits_for() {
     let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     cluster.pass(3_000);
     cluster.stop_store();
@@ -111,7 +111,7 @@ fn checkpoint_that_takes_long_names_whom_it_waits_for() {
     cluster.pass(2_000);
     assert_eq!(reason(&mut cluster).0, "");
     cluster.worker("w1").acks = false;
-    // It may take three times as long as the last one.
+    // A checkpoint may take three times as long as the last one before it counts as slow.
     cluster.pass(40_000);
     let (kind, why) = reason(&mut cluster);
     assert!(kind == "checkpoint" && why.contains(" waits for `"), "{why}");
@@ -131,7 +131,7 @@ fn checkpoint_that_waits_for_the_log_blames_neither_tasks_nor_the_store() {
 }
 
 #[test]
-fn new_leader_tells_of_the_end_of_what_an_earlier_one_has_told() {
+fn new_leader_reports_the_end_of_a_stall_from_an_earlier_leader() {
     let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     let since_ms = cluster.now;
     let refused = Some(Obstacle { kind: ObstacleKind::Server, what: "no broker".into(), since_ms });
@@ -147,7 +147,7 @@ fn new_leader_tells_of_the_end_of_what_an_earlier_one_has_told() {
 }
 
 #[test]
-fn job_that_no_worker_has_room_for_has_a_figure_too() {
+fn job_without_free_slots_has_a_stall_metric() {
     let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     cluster.kill("w1");
     cluster.pass(11_000);
@@ -162,7 +162,7 @@ fn job_that_no_worker_has_room_for_has_a_figure_too() {
 }
 
 #[test]
-fn job_whose_start_cannot_be_recorded_on_a_full_disk_says_so() {
+fn job_that_cannot_start_on_a_full_disk_reports_it() {
     let mut cluster = Cluster::new();
     cluster.start("w1", 4);
     cluster.worker("w1").runs = false;
@@ -188,7 +188,7 @@ fn says(cluster: &mut Cluster, site: &Machine, job: &str, part: SiteJob) {
 }
 
 #[test]
-fn reason_of_a_site_is_that_of_the_job_above() {
+fn stall_reason_of_a_site_propagates_to_the_parent_job() {
     let (mut cluster, gateway, job) = divided();
     let full = SiteJob { reason: "the disk is full".into(), waits: "disk".into(), ..SiteJob::default() };
     says(&mut cluster, &gateway, &job, full);
@@ -202,7 +202,7 @@ fn reason_of_a_site_is_that_of_the_job_above() {
 }
 
 #[test]
-fn sites_that_are_away_do_not_count_as_running() {
+fn offline_sites_do_not_count_as_running() {
     let (mut cluster, gateway, job_id) = divided();
     let mut second = Machine::new("plant-b", "gateway", 1, 0);
     second.dial(&mut cluster).expect("welcome");
@@ -217,7 +217,7 @@ fn sites_that_are_away_do_not_count_as_running() {
 }
 
 #[test]
-fn job_that_is_to_end_says_which_site_it_waits_for() {
+fn stopping_job_reports_the_site_it_waits_for() {
     let (mut cluster, gateway, id) = divided();
     says(&mut cluster, &gateway, &id, SiteJob::default());
     let stop = StopJobRequest { job: id, ..StopJobRequest::default() };
@@ -229,7 +229,7 @@ fn job_that_is_to_end_says_which_site_it_waits_for() {
 }
 
 #[test]
-fn job_whose_sites_are_all_away_says_so() {
+fn job_reports_when_all_its_sites_are_offline() {
     let mut cluster = Cluster::new();
     cluster.start("w1", 4);
     let mut gateway = Machine::new("plant-a", "gateway", 1, 0);
@@ -270,7 +270,7 @@ fn late_rows_of_a_site_are_added_up_over_restarts_of_site_cloud_and_leader() {
     };
     says(&mut cluster, &gateway, &id, counted(81));
     assert_eq!(late(&mut cluster), (81, 81));
-    // The site starts again.
+    // The site restarts.
     says(&mut cluster, &gateway, &id, counted(4));
     assert_eq!(late(&mut cluster), (85, 85));
     // The cloud is killed.
@@ -287,7 +287,7 @@ fn late_rows_of_a_site_are_added_up_over_restarts_of_site_cloud_and_leader() {
 }
 
 #[test]
-fn rows_that_one_part_of_a_job_has_lost_are_not_counted_again_when_another_starts_again() {
+fn losses_of_one_part_are_not_recounted_when_another_restarts() {
     let mut cluster = Cluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     let counts = |cluster: &mut Cluster, a: u64, b: u64| {
         all_say(cluster, |table, load| {
@@ -324,7 +324,7 @@ fn losses_of_a_deleted_site_stay_with_the_job() {
 }
 
 #[test]
-fn losses_of_a_large_fleet_leave_room_for_other_events() {
+fn loss_events_of_a_large_fleet_do_not_displace_other_events() {
     let (mut cluster, _gateway, id) = divided();
     for number in 1..300 {
         let mut site = Machine::new(&format!("shop-{number}"), "gateway", number, 0);
@@ -339,7 +339,7 @@ fn losses_of_a_large_fleet_leave_room_for_other_events() {
 }
 
 #[test]
-fn own_rows_and_those_of_sites_are_told_apart() {
+fn local_losses_and_site_losses_are_counted_separately() {
     let (mut cluster, gateway, id) = divided();
     let counted = Some(Losses { bad_rows: 2, ..Losses::default() });
     says(&mut cluster, &gateway, &id, SiteJob { counted, ..SiteJob::default() });

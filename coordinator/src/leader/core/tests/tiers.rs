@@ -1,4 +1,4 @@
-//! Tables of a tier that has sites run at the sites, also where workers of this cluster have the same tier.
+//! Tests that the tables of a tier with sites run at the sites, even if this cluster has workers in the same tier.
 
 use super::super::view::checkpoint_path;
 use super::script::{Cluster, SQL, plan, plan_of};
@@ -9,7 +9,7 @@ use ef_proto::place::Tier;
 use ef_proto::wire::generated::control::*;
 
 #[test]
-fn tier_with_a_site_is_the_sites_whatever_workers_there_are() {
+fn tier_with_a_site_runs_at_sites_regardless_of_workers() {
     let mut cluster = Cluster::new();
     cluster.start("w1", 4);
     cluster.start_in("w2", 4, Tier::Gateway);
@@ -18,7 +18,7 @@ fn tier_with_a_site_is_the_sites_whatever_workers_there_are() {
     cluster.replan = Some(plan("", 1, &[]));
     submit(&mut cluster, text(SQL)).expect("planned");
     assert_eq!(cluster.cut.take().expect("divided").tiers, [Tier::Regional, Tier::Cloud]);
-    // The regional place has gateways below it, and passes their texts on.
+    // The regional site has gateways as children and forwards their SQL to them.
     let state = SiteState { tiers: vec!["gateway".into(), "cloud".into()], ..SiteState::default() };
     regional.says(&mut cluster, state).expect("heard");
     let response = submit(&mut cluster, text(SQL)).expect("planned");
@@ -35,7 +35,7 @@ fn tier_with_a_site_is_the_sites_whatever_workers_there_are() {
     assert_eq!(cluster.cut.take().expect("divided").tiers, [Tier::Gateway, Tier::Regional, Tier::Cloud]);
 }
 
-/// A job with a table in the tier of gateways runs on a worker of the cluster there, and then the first site comes.
+/// A job with a gateway-tier table runs on one of this cluster's gateway workers, and then the first site connects.
 fn before_the_first_site() -> (Cluster, Machine, String) {
     let mut cluster = Cluster::new();
     cluster.start("w1", 4);
@@ -51,13 +51,13 @@ fn before_the_first_site() -> (Cluster, Machine, String) {
 }
 
 #[test]
-fn job_that_runs_on_a_gateway_of_the_cluster_stays_there_with_another_text() {
+fn job_on_a_gateway_worker_stays_there_with_a_new_revision() {
     let (mut cluster, gateway, job) = before_the_first_site();
     let replace = |sql| SubmitRequest { replace: job.clone(), ..text(sql) };
     submit(&mut cluster, replace(OTHER)).expect("it fits");
     cluster.pass(3_000);
     assert_eq!((cluster.job(&job).revision, cluster.cut.take(), gateway.wanted()), (2, None, vec![]));
-    // Also after its worker has died, or the coordinator.
+    // It also stays there after its worker or the coordinator has died.
     cluster.kill("w2");
     cluster.pass(11_000);
     cluster.restart_leader();
@@ -70,7 +70,7 @@ fn job_that_runs_on_a_gateway_of_the_cluster_stays_there_with_another_text() {
 }
 
 #[test]
-fn job_from_the_savepoint_of_one_on_a_gateway_of_the_cluster_stays_there() {
+fn job_from_a_savepoint_stays_on_the_gateway_worker() {
     let (mut cluster, _gateway, job) = before_the_first_site();
     let newest = checkpoint_path(cluster.job(&job), cluster.job(&job).newest().expect("one a second").epoch);
     let create = CreateSavepointRequest { job, ..CreateSavepointRequest::default() };

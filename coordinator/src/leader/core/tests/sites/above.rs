@@ -1,4 +1,4 @@
-//! A coordinator that is a site itself: jobs from its parent, and the rows that it sends there.
+//! Tests of a coordinator that is itself a site: jobs from its parent, and the rows that it sends there.
 
 use super::super::script::{Cluster, SQL, plan, plan_of};
 use super::{ABOVE, EVERY_SECOND, OTHER, answer, from_above, submit, text};
@@ -14,7 +14,7 @@ use ef_proto::wire::generated::control::*;
 use std::sync::Arc;
 
 #[test]
-fn text_from_above_is_submitted_once_then_replaced() {
+fn sql_from_the_parent_is_submitted_once_then_replaced() {
     let mut cluster = Cluster::site("plant-a/line-3", Tier::Gateway);
     cluster.start("w1", 4);
     cluster.replan = Some(plan(EVERY_SECOND, 1, &[]));
@@ -27,7 +27,7 @@ fn text_from_above_is_submitted_once_then_replaced() {
     assert!(!submit(&mut cluster, from_above(OTHER)).expect("another").unchanged);
     cluster.pass(2_000);
     assert_eq!((cluster.job(&job).sql.as_str(), cluster.job(&job).revision), (OTHER, 2));
-    // By hand it is not changed here.
+    // A user cannot change the parent's job at the site.
     let by_hand = SubmitRequest { replace: job.clone(), ..text(SQL) };
     let rescale = RescaleJobRequest { job: job.clone(), parallelism: Some(2), ..RescaleJobRequest::default() };
     let cancel = CancelJobRequest { job: job.clone(), dry_run: false };

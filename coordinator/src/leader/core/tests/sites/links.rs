@@ -1,4 +1,4 @@
-//! Links of sites: who may connect, what is remembered of a site that is away, and what workers hear of it.
+//! Tests of site connections: who may connect, what is stored about an offline site, and what workers learn of it.
 
 use super::super::script::{Cluster, plan_of};
 use super::{Machine, answer, divided, sites};
@@ -12,7 +12,7 @@ use ef_proto::wire::generated::control::*;
 use ef_tls::Role;
 
 #[test]
-fn site_that_cannot_be_below_this_place_is_refused_in_words() {
+fn site_that_cannot_be_a_child_is_refused_with_a_reason() {
     let mut cluster = Cluster::site("plant-a", Tier::Regional);
     for (site, tier, expected) in [
         ("plant-a/line-3", "fog", "device, gateway are accepted"),
@@ -49,7 +49,7 @@ fn site_is_remembered_and_a_newer_stream_replaces_the_older() {
 }
 
 #[test]
-fn what_waits_at_a_site_that_is_away_is_known_after_a_restart() {
+fn backlog_of_an_offline_site_survives_a_restart() {
     let (mut cluster, gateway, job) = divided();
     let says = |cluster: &mut Cluster, rows| {
         let backlog = Some(Backlog { rows, ..Backlog::default() });
@@ -71,7 +71,7 @@ fn what_waits_at_a_site_that_is_away_is_known_after_a_restart() {
 
 #[test]
 fn another_machine_under_the_name_of_a_connected_site_is_refused() {
-    // A copy from before the last start, one from long ago, and a new machine with the name of another.
+    // A disk copy from before the last start, a much older copy, and a new machine with a duplicate name.
     for (boot, before) in [(9, 1), (9, 5), (9, 0)] {
         let mut cluster = Cluster::new();
         let mut first = Machine::new("plant-a", "gateway", 2, 1);
@@ -97,7 +97,7 @@ fn delete(cluster: &mut Cluster, site: &str, dry_run: bool) -> Result<Site, Erro
 }
 
 #[test]
-fn site_is_deleted_when_it_is_away_and_is_new_when_it_dials_again() {
+fn offline_site_can_be_deleted_and_reconnects_as_new() {
     let (mut cluster, mut gateway, job) = divided();
     let refused = delete(&mut cluster, "plant-a", false).expect_err("it is connected");
     assert!(refused.code == Code::Conflict && refused.message.contains("efctl revoke site plant-a"), "{refused}");
@@ -121,7 +121,7 @@ fn site_is_deleted_when_it_is_away_and_is_new_when_it_dials_again() {
     gateway.dial(&mut cluster).expect("it is new");
     assert!(cluster.core.meta().all_deleted_sites().is_empty() && gateway.wanted() == [(job.clone(), 1)]);
 
-    // What a site has deleted below it counts here, too.
+    // Child sites that a site has deleted count as deleted here too.
     let deleted = vec!["plant-a/line-1".to_string(), "plant-b".into()];
     gateway.says(&mut cluster, SiteState { deleted, ..SiteState::default() }).expect("heard");
     assert_eq!(cluster.core.meta().all_deleted_sites().into_iter().collect::<Vec<_>>(), ["plant-a/line-1"]);
@@ -148,13 +148,13 @@ fn site_that_moves_to_another_table_is_left_out_of_the_first_and_awaited_by_the_
     let part = job.part.as_mut().expect("it is divided");
     part.labels = [("broker".to_string(), [place("plant-b")].into())].into();
     assert_eq!([meta.awaited(&job, first), meta.awaited(&job, second)], [vec!["plant-a".to_string()], vec![]]);
-    // As an older version has stored it: a site of either table may send the rows of both.
+    // In the format that an older version stored, a site of either table may send the rows of both.
     job.part.as_mut().expect("it is divided").origins.clear();
     assert!(meta.awaited(&job, first).is_empty() && meta.excluded(&job, first).is_empty());
 }
 
 #[test]
-fn sites_below_a_site_are_awaited_and_left_out_like_others() {
+fn child_sites_of_a_site_are_awaited_and_excluded_like_others() {
     let (mut cluster, _gateway, id) = divided();
     let mut north = Machine::new("north", "regional", 1, 0);
     north.dial(&mut cluster).expect("welcome");
@@ -168,7 +168,7 @@ fn sites_below_a_site_are_awaited_and_left_out_like_others() {
             (tiers.iter().map(|tier| tier.to_string()).collect(), below.map(|sites| SitesBelow { sites }));
         north.says(cluster, SiteState { tiers, below, ..SiteState::default() }).expect("heard");
     };
-    // The coordinator ignores `south/1`: a site reports only sites below itself.
+    // The coordinator ignores `south/1`: a site may only report its own child sites.
     let sites = vec![below("north/1", "a"), below("north/2", "b"), below("south/1", "a")];
     says(&mut cluster, &["gateway"], Some(sites));
     let mut job = cluster.job(&id).clone();
@@ -190,7 +190,7 @@ fn sites_below_a_site_are_awaited_and_left_out_like_others() {
 }
 
 #[test]
-fn workers_hear_once_when_the_last_site_is_away_and_when_the_first_is_back() {
+fn workers_are_notified_once_when_all_sites_go_offline_and_when_one_returns() {
     let mut cluster = Cluster::new();
     cluster.start("w1", 4);
     let mut sites = ["plant-a", "plant-b"].map(|site| Machine::new(site, "gateway", 1, 0));
@@ -216,7 +216,7 @@ fn workers_hear_once_when_the_last_site_is_away_and_when_the_first_is_back() {
 }
 
 #[test]
-fn site_that_is_away_for_long_is_an_event_once_for_each_time() {
+fn long_site_outage_is_one_event_per_outage() {
     let windows = "CREATE TABLE a (k BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'datagen');
         CREATE TABLE o (k BIGINT, n BIGINT) WITH ('connector' = 'blackhole');
         INSERT INTO o SELECT k, COUNT(*) FROM TABLE(TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '1' MINUTE))
@@ -244,7 +244,7 @@ fn site_that_is_away_for_long_is_an_event_once_for_each_time() {
     assert_eq!([said(Some(5), true), said(Some(5), true), said(None, false)], [2; 3]);
     assert_eq!(said(Some(90_000), false), 3, "it is away again");
 
-    // Its late rows have come in two streams.
+    // The site's late rows have arrived in two streams.
     let late =
         |late_rows| rpc::Absence { site: "plant-a".into(), since_ms: 0, let_go: false, joined: false, late_rows };
     let load = SubtaskLoad { absent: vec![late(3), late(7)], ..SubtaskLoad::new(deployment.clone(), subtask) };

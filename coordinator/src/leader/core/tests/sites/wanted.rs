@@ -1,4 +1,4 @@
-//! Which jobs and texts sites get.
+//! Tests of which jobs and revisions sites receive.
 
 use super::super::script::{COUNTS, SQL};
 use super::{OTHER, answer, divided, sites, submit, text};
@@ -9,7 +9,7 @@ use ef_proto::place::Tier;
 use ef_proto::wire::generated::control::*;
 
 #[test]
-fn site_hears_of_its_jobs_and_of_their_end() {
+fn site_is_notified_of_its_jobs_and_of_their_end() {
     let (mut cluster, gateway, job) = divided();
     let cut = cluster.cut.clone().expect("it is divided");
     assert_eq!((cut.job.as_str(), cut.here, cut.tiers), (job.as_str(), Tier::Cloud, vec![Tier::Gateway, Tier::Cloud]));
@@ -21,14 +21,14 @@ fn site_hears_of_its_jobs_and_of_their_end() {
     let (tiers, version) = (vec!["gateway".into(), "cloud".into()], crate::planner::VERSION.into());
     let part = Part { job: job.clone(), tiers, slices: true, version, ..Part::default() };
     assert_eq!(request.part, Some(part.clone()));
-    // How it stands there.
+    // The site reports the job's state.
     let said = SiteJob { job: job.clone(), revision: 1, state: "RUNNING".into(), ..SiteJob::default() };
     gateway.says(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
     let shown = sites(&mut cluster).remove(0);
     assert_eq!((shown.state.as_str(), shown.jobs[0].wanted, shown.jobs[0].name.as_str()), ("CONNECTED", 1, "pumps"));
     let Ok(Response::Jobs(jobs)) = answer(&mut cluster, Request::ListJobs) else { panic!() };
     assert_eq!((jobs.jobs[0].sites, jobs.jobs[0].sites_running, jobs.jobs[0].part.as_ref()), (1, 1, Some(&part)));
-    // A restart above is no matter of the site's.
+    // A restart of the job at the parent does not affect the site.
     let mut told = gateway.told.clone();
     told.mark_unchanged();
     cluster.kill("w1");
@@ -42,7 +42,7 @@ fn site_hears_of_its_jobs_and_of_their_end() {
 }
 
 #[test]
-fn site_gets_another_text_when_it_has_completed_a_checkpoint_above() {
+fn site_gets_a_revision_after_its_first_checkpoint_at_the_parent() {
     let (mut cluster, gateway, job) = divided();
     cluster.pass(1_000);
     let replace = |sql| SubmitRequest { replace: job.clone(), ..text(sql) };
@@ -57,9 +57,9 @@ fn site_gets_another_text_when_it_has_completed_a_checkpoint_above() {
 }
 
 #[test]
-fn text_gets_a_number_above_those_that_sites_remember() {
+fn new_revision_is_higher_than_any_that_sites_remember() {
     let (mut cluster, gateway, job) = divided();
-    // Known to the site, and not to this coordinator, which was restored from a backup.
+    // The site knows a revision that this coordinator, restored from a backup, does not.
     let said = SiteJob { job: job.clone(), revision: 7, state: "RUNNING".into(), ..SiteJob::default() };
     gateway.says(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
     assert_eq!(
