@@ -163,7 +163,7 @@ mod tests {
         let error = store.change(|contexts| contexts.delete("c")).expect_err("there is none");
         assert_eq!(
             (error.code, error.message.as_str()),
-            (Code::NotFound, "there is no context `c`; those that there are: a, b")
+            (Code::NotFound, "there is no context `c`; existing contexts: a, b")
         );
         store.change(|contexts| contexts.delete("a")).expect("there");
         let found = store.read().expect("readable");

@@ -32,7 +32,7 @@ pub struct Flags {
     #[arg(long, value_name = "SIZE")]
     pub memory: Option<String>,
     /// Directory with one file per connector secret (default: EDGEFLOW_SECRETS_DIR); the variables
-    /// EDGEFLOW_SECRET_<NAME> are the fallback
+    /// `EDGEFLOW_SECRET_<NAME>` are the fallback
     #[arg(long, value_name = "DIR")]
     pub secrets_dir: Option<PathBuf>,
     #[command(flatten)]

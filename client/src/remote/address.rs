@@ -148,8 +148,8 @@ mod tests {
         let cases = [
             ("http://h:1", "https://h:1 would be accepted"),
             ("ftp://h:1", "`ftp`"),
-            ("http://h:70000", "`70000` is no port"),
-            ("http://h:0", "`0` is no port"),
+            ("http://h:70000", "`70000` is not a port"),
+            ("http://h:0", "`0` is not a port"),
             ("http://h:1/path", "nothing may follow"),
             ("http://user@h:1", "user"),
             ("http://", "http://127.0.0.1:7070 would be accepted"),

@@ -227,20 +227,20 @@ mod tests {
         // 60 MB per hour, then a day at twice that rate.
         (0..60).for_each(|_| rate.add(1_000_000, 1.0 / 60.0));
         assert!((rate.bytes_per_hour - 60e6).abs() < 1.0 && (rate.hours - 1.0).abs() < 1e-9, "{rate:?}");
-        assert_eq!(rate.says(17_300_000_000).0.rsplit(": ").next(), Some("12d as they came lately"));
+        assert_eq!(rate.says(17_300_000_000).0.rsplit(": ").next(), Some("12d at the recent rate"));
         (0..48).for_each(|_| rate.add(120_000_000, 1.0));
         assert!((110e6..120e6).contains(&rate.bytes_per_hour), "{rate:?}");
         let (said, is_warning) = rate.says(240_000_000);
-        assert!(is_warning && said.ends_with("as they came lately"), "{said}");
+        assert!(is_warning && said.ends_with("at the recent rate"), "{said}");
         // A table's limit may be lower than the free disk space.
         rate.log_lasts_ms = Some(17 * 3_600_000);
         let (said, is_warning) = rate.says(17_300_000_000);
         assert!(
-            is_warning && said.ends_with("as they came lately; a table reaches its 'offline.max-size' after 17h"),
+            is_warning && said.ends_with("at the recent rate; a table reaches its 'offline.max-size' after 17h"),
             "{said}"
         );
         let (said, is_warning) = Rate { hours: 24.0, ..Rate::default() }.says(1 << 30);
-        assert!(!is_warning && said.ends_with("none came lately"), "{said}");
+        assert!(!is_warning && said.ends_with("none arrived recently"), "{said}");
     }
 
     #[test]

@@ -60,6 +60,6 @@ mod tests {
             Job { name, reason, waits: waits.into(), state: "RUNNING".into(), losses, ..Job::default() }
         };
         let page = jobs(&[job("", 0), job("server", 12)], 0);
-        assert!(page.ends_with("\nhot stands still: table `a`: no broker\nhot: late rows 12\n"), "{page}");
+        assert!(page.ends_with("\nhot is stalled: table `a`: no broker\nhot: late rows 12\n"), "{page}");
     }
 }

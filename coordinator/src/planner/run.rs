@@ -1,4 +1,4 @@
-//! The planner's phases, one after the other.
+//! Runs the planner's phases in order.
 
 use crate::planner::bind::bind;
 use crate::planner::contract::edition;
@@ -22,7 +22,7 @@ pub fn plan(
     plan_with_notices(sql, vars, options, models).map(|(plan, _)| plan)
 }
 
-/// As [`plan`], with a notice for each part of the file that is ignored.
+/// Like [`plan`], with a notice for each part of the file that is ignored.
 pub fn plan_with_notices(
     sql: &str,
     vars: &BTreeMap<String, String>,
@@ -32,14 +32,14 @@ pub fn plan_with_notices(
     plan_part(sql, vars, options, models).map(|planned| (planned.plan, planned.notices))
 }
 
-/// As [`plan`], for a job that may be divided among tiers ([`PlanOptions::cut`]).
+/// Like [`plan`], for a job that may be divided among tiers ([`PlanOptions::cut`]).
 pub fn plan_part(
     sql: &str,
     vars: &BTreeMap<String, String>,
     options: PlanOptions,
     models: &dyn ModelInspector,
 ) -> Result<Planned, PlannerError> {
-    // Some editors write a byte order mark; it is no part of the text.
+    // Strip the byte order mark that some editors write.
     let sql = sql.strip_prefix('\u{feff}').unwrap_or(sql);
     limits::on_deep_stack(|| {
         edition::begin(options.edition);

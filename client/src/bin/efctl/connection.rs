@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 #[derive(clap::Args)]
 pub struct Connection {
     /// Coordinator URL; several comma-separated URLs are tried in turn [default: $EFCTL_COORDINATOR, the current
-    /// context, or http://127.0.0.1:7070]
+    /// context, or `http://127.0.0.1:7070`]
     #[arg(long, global = true, value_name = "URL")]
     pub coordinator: Option<String>,
     /// Use this context from `efctl login` instead of the current one

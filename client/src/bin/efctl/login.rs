@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// https://HOST:PORT, or the data directory of a local coordinator (its owner needs no token)
+    /// `https://HOST:PORT`, or the data directory of a local coordinator (its owner needs no token)
     #[arg(value_name = "URL|DIR")]
     url: String,
     /// Read the token from this file instead of the terminal or standard input

@@ -48,7 +48,7 @@ pub struct Args {
     #[command(flatten)]
     place: Place,
     /// Directory with one file per connector secret (default: EDGEFLOW_SECRETS_DIR); the variables
-    /// EDGEFLOW_SECRET_<NAME> are the fallback
+    /// `EDGEFLOW_SECRET_<NAME>` are the fallback
     #[arg(long, value_name = "DIR")]
     secrets_dir: Option<PathBuf>,
     /// Allow listening on non-loopback addresses without TLS and login; use only in a trusted network

@@ -1,4 +1,4 @@
-//! Refuses syntax that parses but is not supported, by name and with its place, before anything is rewritten.
+//! Rejects syntax that parses but is not supported, naming the construct and its position, before anything is rewritten.
 
 use super::named::unknown;
 use crate::planner::functions::LIBRARY;
@@ -13,7 +13,7 @@ use datafusion_sql::sqlparser::ast::{
     OrderByKind, Query, Select, SetExpr, SetOperator, SetQuantifier, Spanned, WindowSpec, WindowType,
 };
 
-/// `is_whole`: the query is no part of another one.
+/// Checks a query. `is_whole` is true for a top-level query, false for a subquery.
 pub fn query(query: &Query, is_whole: bool) -> Result<(), PlannerError> {
     let at = query.body.span();
     if let Some(with) = &query.with
@@ -21,7 +21,7 @@ pub fn query(query: &Query, is_whole: bool) -> Result<(), PlannerError> {
     {
         return Err(unsupported("WITH RECURSIVE", with.span(), "accepted: WITH name AS (SELECT …)"));
     }
-    // A column may be a time attribute.
+    // Allow ordering by a column for now: it may turn out to be a time attribute.
     let is_column = |by: &OrderByExpr| matches!(by.expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_));
     let is_by_column = |order: &&OrderBy| match &order.kind {
         OrderByKind::Expressions(by) => by.first().is_some_and(|by| is_column(by) && by.options.asc != Some(false)),
@@ -44,7 +44,7 @@ pub fn query(query: &Query, is_whole: bool) -> Result<(), PlannerError> {
         || query.settings.is_some()
         || !query.pipe_operators.is_empty()
     {
-        return Err(unsupported("a clause behind this query", at, ""));
+        return Err(unsupported("a clause after this query", at, ""));
     }
     set(&query.body)
 }
@@ -127,14 +127,14 @@ pub fn select(select: &mut Select) -> Result<(), PlannerError> {
     Ok(())
 }
 
-/// A cross join nests one level a table.
+/// Maximum number of tables in a FROM, because each adds a level of nested cross joins.
 const FROM_MAX: usize = 100;
 /// Functions that need an OVER.
 const WINDOWED: [&str; 4] = ["ROW_NUMBER", "RANK", "DENSE_RANK", "LAG"];
 const OVER_HINT: &str =
     "accepted: aggregates, LAG, ROW_NUMBER, RANK and DENSE_RANK with OVER (PARTITION BY k ORDER BY ts)";
 
-/// Checks a call before its arguments are rewritten. `is_own`: the file has declared a function of this name.
+/// Checks a call before its arguments are rewritten. `is_own` is whether the file declares a function of this name.
 pub fn function(function: &Function, scalar_only: bool, is_own: bool) -> Result<(), PlannerError> {
     let at = function.span();
     let name = function.name.to_string().to_uppercase();

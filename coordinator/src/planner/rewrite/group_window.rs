@@ -44,7 +44,7 @@ pub fn replace(select: &mut Select) -> Result<(), PlannerError> {
     Ok(())
 }
 
-/// A table or a subquery as an argument of a window function, and the name that its columns can have in front of them.
+/// Converts a table or subquery to the argument of a window function, with the alias that can qualify its columns.
 fn input(relation: &TableFactor) -> Option<(Expr, Option<TableAlias>)> {
     match relation {
         TableFactor::Table { name, args: None, alias, .. } => {
@@ -65,14 +65,14 @@ fn input(relation: &TableFactor) -> Option<(Expr, Option<TableAlias>)> {
     }
 }
 
-/// The name and the arguments of a window.
+/// The name and the arguments of a TUMBLE, HOP or SESSION call.
 fn window(expr: &Expr) -> Option<(&'static str, Vec<Expr>)> {
     let Expr::Function(function) = expr else { return None };
     let name = WINDOWS.into_iter().find(|known| function.name.to_string().eq_ignore_ascii_case(known))?;
     Some((name, arguments(function)?))
 }
 
-/// A column without its table.
+/// A column's name without its table qualifier.
 fn last_name(expr: &Expr) -> Expr {
     match expr {
         Expr::CompoundIdentifier(parts) => {
@@ -82,7 +82,7 @@ fn last_name(expr: &Expr) -> Expr {
     }
 }
 
-/// `TUMBLE_START(…)` is a column of the window function.
+/// Replaces `TUMBLE_START(…)` and similar calls by the window function's columns.
 fn bound(window: &str, expr: &mut Expr) -> ControlFlow<()> {
     let Expr::Function(function) = expr else { return ControlFlow::Continue(()) };
     let name = function.name.to_string().to_uppercase();

@@ -14,7 +14,7 @@ use datafusion_sql::sqlparser::ast::{
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
-/// A CUBE of six columns.
+/// Maximum number of grouping sets, enough for a CUBE of six columns.
 const SETS_MAX: usize = 64;
 
 type Set = Vec<Expr>;
@@ -74,7 +74,7 @@ pub fn expand(body: &mut SetExpr) -> Result<(), PlannerError> {
 fn of_set(select: &Select, set: &Set, sets: &[Set], all: &HashSet<Expr>, spelling: &Spelling) -> SetExpr {
     let mut select = select.clone();
     select.group_by = GroupByExpr::Expressions(set.clone(), vec![]);
-    // A column keeps its name where it is NULL.
+    // Alias each column, so that it keeps its name where it is replaced by NULL.
     for item in &mut select.projection {
         let name = match item {
             SelectItem::UnnamedExpr(Expr::Identifier(name)) => name.value.clone(),
@@ -103,13 +103,13 @@ fn of_set(select: &Select, set: &Set, sets: &[Set], all: &HashSet<Expr>, spellin
 /// Replaces the expressions that only other sets group by with NULL, except inside aggregates and the set's own expressions.
 struct Nulls<'a> {
     spelling: &'a Spelling,
-    /// The expressions of all sets and those of this one, in that spelling.
+    /// The normalized expressions of all sets (`all`) and of this set (`grouped`).
     all: &'a HashSet<Expr>,
     grouped: HashSet<Expr>,
-    /// Those of other sets as they are written. A subquery has tables of its own, for which the spelling does not hold.
+    /// The other sets' expressions as written. Used inside subqueries, whose own tables make the normalization invalid.
     written: HashSet<&'a Expr>,
     subqueries: usize,
-    /// The depth of the visitor in an expression that stays as it is.
+    /// The visitor's depth inside an expression that must stay unchanged.
     within: usize,
     aggregates: bool,
 }
@@ -155,7 +155,7 @@ impl Nulls<'_> {
         self.all.contains(&expr) && !self.grouped.contains(&expr)
     }
 
-    /// GROUPING and GROUPING_ID: a bit for each argument, 1 where it is not grouped by.
+    /// The value of GROUPING or GROUPING_ID: one bit per argument, 1 if this set does not group by it.
     fn grouping(&self, call: &Expr) -> u64 {
         let Expr::Function(Function { args: FunctionArguments::List(list), .. }) = call else { return 0 };
         let is_missing = |arg: &FunctionArg| unnamed(arg).is_some_and(|expr| self.is_missing(expr));
@@ -167,7 +167,7 @@ fn number(value: u64) -> Expr {
     cast(build::number(value as i64), &ef_proto::schema::DataType::Int64)
 }
 
-/// Some: a call whose arguments are kept; true for aggregates, false for GROUPING and GROUPING_ID.
+/// Classifies calls whose arguments must stay unchanged: `Some(true)` for aggregates, `Some(false)` for GROUPING and GROUPING_ID.
 fn keeps_arguments(expr: &Expr) -> Option<bool> {
     let Expr::Function(function) = expr else { return None };
     let name = function.name.to_string().to_lowercase();

@@ -1,8 +1,8 @@
 //! Rewrites Flink's syntax tree to the one that DataFusion's planner accepts.
 //!
 //! Names of functions and columns become canonical, intervals and literals get Flink's types, and table functions are
-//! replaced by references to [`TableCall`]s. Syntax that parses but is not supported is refused here, by name and with
-//! its place.
+//! replaced by references to [`TableCall`]s. Syntax that parses but is not supported is rejected here, with its name
+//! and position.
 
 pub mod call;
 pub mod check;
@@ -45,7 +45,7 @@ use std::collections::HashSet;
 use std::ops::ControlFlow;
 pub use table_call::{Argument, ArgumentValue, TableCall};
 
-/// Rewrites a query; returns its table calls and the places of its names.
+/// Rewrites a query. Returns its table function calls and the positions of its names.
 pub fn query(query: &mut Query, catalog: &Catalog) -> Result<(Vec<TableCall>, Places), PlannerError> {
     let mut rewriter = Rewriter { own: catalog.functions.clone(), ttls: catalog.ttls.clone(), ..Rewriter::default() };
     visit(query, &mut rewriter)?;
@@ -118,13 +118,13 @@ impl VisitorMut for Rewriter {
         if let Err(error) = checked.and_then(|()| group_window::replace(select)) {
             return fail(error);
         }
-        // sqlparser reads a string after an expression as its alias, and loses its place.
+        // sqlparser reads a string after an expression as its alias, and loses its position.
         let text = select.projection.iter().find_map(|item| match item {
             SelectItem::ExprWithAlias { expr, alias } if alias.quote_style == Some('\'') => Some((expr, alias)),
             _ => None,
         });
         if let Some((expr, alias)) = text {
-            let error = PlannerError::new(format!("unexpected `{alias}` behind this"), span(expr.span()));
+            let error = PlannerError::new(format!("unexpected `{alias}` after this expression"), span(expr.span()));
             return fail(error.hint(format!("accepted: AS `{0}` for a name, || '{0}' to join strings", alias.value)));
         }
         self.names.push(output_names(&select.projection));
@@ -160,7 +160,7 @@ impl VisitorMut for Rewriter {
     }
 }
 
-/// Hides written casts and LIKE from DataFusion. It keeps the types of literals.
+/// Hides explicit casts and LIKE from DataFusion. Casts that only give a literal its type stay visible.
 fn opaque(expr: &mut Expr) -> Result<(), PlannerError> {
     let at = span(expr.span());
     let (form, args, at) = match expr {
@@ -197,7 +197,7 @@ fn opaque(expr: &mut Expr) -> Result<(), PlannerError> {
     Ok(())
 }
 
-/// An UNNEST of the rows that expressions return.
+/// Builds an UNNEST of the given expressions.
 fn items(array_exprs: Vec<Expr>, alias: Option<TableAlias>, with_ordinality: bool) -> TableFactor {
     TableFactor::UNNEST { alias, array_exprs, with_offset: false, with_offset_alias: None, with_ordinality }
 }
@@ -301,7 +301,7 @@ impl Rewriter {
             }
             TableFactor::Derived { sample: None, .. } | TableFactor::NestedJoin { .. } => Ok(()),
             TableFactor::Function { name, args, .. } => {
-                // `LATERAL TABLE(f(x))` is a call of TABLE; `LATERAL f(x)` one of f.
+                // `LATERAL TABLE(f(x))` is parsed as a call of TABLE, and `LATERAL f(x)` as a call of f.
                 let list: Vec<String> = args.iter().map(ToString::to_string).collect();
                 let what = match name.to_string().eq_ignore_ascii_case("TABLE") {
                     true => format!("LATERAL TABLE({})", list.join(", ")),

@@ -20,7 +20,7 @@ pub fn replace(select: &mut Select) -> Result<(), PlannerError> {
                 windows.0.get(&other.value).cloned().ok_or_else(|| unknown(&other))?
             }
         };
-        let twice = || PlannerError::new(format!("window `{}` twice", name.value), span(name.span));
+        let twice = || PlannerError::new(format!("window `{}` is defined twice", name.value), span(name.span));
         if windows.0.insert(name.value.clone(), window).is_some() {
             return Err(twice());
         }
@@ -33,14 +33,14 @@ pub fn replace(select: &mut Select) -> Result<(), PlannerError> {
 
 pub fn unknown(name: &Ident) -> PlannerError {
     PlannerError::new(format!("window `{}` does not exist", name.value), span(name.span))
-        .hint("accepted: the name of a window behind WINDOW, in the same SELECT")
+        .hint("accepted: the name of a window after WINDOW, in the same SELECT")
 }
 
 #[derive(Default)]
 struct Windows(HashMap<String, WindowSpec>);
 
 impl Windows {
-    /// `w ROWS 2 PRECEDING`: the missing clauses come from `w`.
+    /// Completes a window such as `w ROWS 2 PRECEDING` with the missing clauses from `w`.
     fn complete(&self, window: &mut WindowSpec) {
         let Some(base) = window.window_name.as_ref().and_then(|name| self.0.get(&name.value)) else { return };
         window.window_name = None;
@@ -54,7 +54,7 @@ impl Windows {
     }
 }
 
-/// Unknown names belong to a subquery.
+/// Replaces references to known windows. Unknown names are left alone, since they may belong to a subquery.
 impl VisitorMut for Windows {
     type Break = ();
 

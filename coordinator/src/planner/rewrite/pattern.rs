@@ -1,10 +1,10 @@
-//! The parts of a MATCH_RECOGNIZE.
+//! The parsed clauses of a MATCH_RECOGNIZE.
 
 use crate::planner::logical::pattern::Read;
 use datafusion_sql::sqlparser::ast::{Expr, Ident};
 use ef_proto::plan::Skip;
 
-/// The prefix of columns that stand for items; the item's number follows.
+/// The prefix of the columns that represent items (values read from a match). The item's number follows it.
 pub const ITEM: &str = "__ef_item_";
 
 #[derive(Clone, Debug)]
@@ -34,7 +34,7 @@ pub struct Variable {
     pub least: u32,
     pub most: Option<u32>,
     pub greedy: bool,
-    /// Over the items.
+    /// The DEFINE condition, as an expression over the items.
     pub condition: Option<Expr>,
 }
 

@@ -1,19 +1,19 @@
-//! Places of the names in a query. DataFusion's errors contain the names, but not their places.
+//! SQL positions of the names in a query. DataFusion's errors contain the names, but not their positions.
 
 use crate::planner::text::diagnose::from_datafusion;
 use crate::planner::text::error::{PlannerError, Span};
 use datafusion_common::DataFusionError;
 use std::collections::HashMap;
 
-/// Places of tables, functions and fields.
+/// The SQL positions of the tables, functions and fields that a query names.
 #[derive(Debug, Default)]
 pub struct Places {
     pub tables: HashMap<String, Span>,
-    /// Names after a dot.
+    /// Field names, which follow a dot.
     pub fields: HashMap<String, Span>,
-    /// Upper case; None where a function is called more than once.
+    /// Calls by upper-case function name; None if the function is called more than once.
     pub functions: HashMap<String, Option<Span>>,
-    /// The ORDER BY of the whole query.
+    /// The ORDER BY of the top-level query.
     pub order: Span,
 }
 
@@ -22,7 +22,7 @@ impl Places {
         self.tables.get(name).copied().unwrap_or(Span::UNKNOWN)
     }
 
-    /// The error at the one call that its message names, else at the statement.
+    /// Converts a DataFusion error, positioned at the field or the only call that its message names, or else at the statement.
     pub fn error(&self, error: DataFusionError, statement: Span) -> PlannerError {
         let error = from_datafusion(error, Span::UNKNOWN);
         let message = error.message.to_uppercase();

@@ -1,6 +1,6 @@
-//! `MATCH_RECOGNIZE`. The values that conditions and measures read from a match become items: `LAST(a.v, 1) + 1` becomes
-//! the item "second to last value of `v` among the rows of `a`", and an expression over a column that stands for the
-//! item.
+//! Rewrites `MATCH_RECOGNIZE`. The values that conditions and measures read from a match become items. For example,
+//! `LAST(a.v, 1) + 1` becomes the item "second to last value of `v` among the rows of `a`", plus an expression over a
+//! column that represents the item.
 
 use super::call::nulls_are_least;
 use super::pattern::{ITEM, Item, Recognize, Tie, Variable};
@@ -21,7 +21,7 @@ use ef_proto::plan::Skip;
 use std::ops::ControlFlow;
 
 const PATTERNS: &str =
-    "accepted: variables one after the other, each with ?, *, +, {n}, {n,}, {n,m}, or with these and a ? behind";
+    "accepted: variables one after the other, each with ?, *, +, {n}, {n,}, {n,m}, or with these followed by ?";
 
 /// Splits a MATCH_RECOGNIZE into its table and the rest.
 pub fn recognize(factor: TableFactor, rewriter: &mut Rewriter) -> Result<(TableFactor, Recognize), PlannerError> {
@@ -47,7 +47,7 @@ pub fn recognize(factor: TableFactor, rewriter: &mut Rewriter) -> Result<(TableF
         Expr::Identifier(ident) => Ok(ident.clone()),
         Expr::CompoundIdentifier(parts) if parts.len() == 2 => Ok(parts[1].clone()),
         other => {
-            let error = PlannerError::new(format!("`{other}` in MATCH_RECOGNIZE is no column"), span(other.span()));
+            let error = PlannerError::new(format!("`{other}` in MATCH_RECOGNIZE is not a column"), span(other.span()));
             Err(error.hint("accepted: PARTITION BY column, … ORDER BY ts; calculate in a subquery"))
         }
     };
@@ -73,9 +73,7 @@ pub fn recognize(factor: TableFactor, rewriter: &mut Rewriter) -> Result<(TableF
     if let Some(Variable { name, greedy: true, .. }) = variables.last() {
         let error =
             PlannerError::new(format!("the pattern ends with `{name}`, which may take rows without end"), span(at));
-        return Err(
-            error.hint(format!("accepted: `{name}` with ? behind its quantifier, or another variable behind it"))
-        );
+        return Err(error.hint(format!("accepted: `{name}` with ? after its quantifier, or another variable after it")));
     }
     if variables.iter().all(|variable| variable.least == 0) {
         let error =
@@ -86,7 +84,7 @@ pub fn recognize(factor: TableFactor, rewriter: &mut Rewriter) -> Result<(TableF
         let at = variables.iter().position(|variable| variable.name == name.value);
         at.ok_or_else(|| {
             let known = variables.iter().map(|variable| variable.name.as_str());
-            PlannerError::new(format!("`{}` is no variable of the pattern", name.value), span(name.span))
+            PlannerError::new(format!("`{}` is not a variable of the pattern", name.value), span(name.span))
                 .hint(near(&name.value, known))
         })
     };
@@ -173,7 +171,7 @@ fn sequence(pattern: &MatchRecognizePattern, at: TokenSpan, into: &mut Vec<Varia
             };
             let (symbol, (least, most), greedy) = match (part.as_ref(), quantifier) {
                 (Symbol(symbol), quantifier) => (symbol, bounds(quantifier), true),
-                // `a+?`: as few rows as possible.
+                // A reluctant quantifier such as `a+?` matches as few rows as possible.
                 (Repetition(inner, quantifier), RepetitionQuantifier::AtMostOne)
                     if let Symbol(symbol) = inner.as_ref() =>
                 {
@@ -182,7 +180,7 @@ fn sequence(pattern: &MatchRecognizePattern, at: TokenSpan, into: &mut Vec<Varia
                     }
                     (symbol, bounds(quantifier), false)
                 }
-                _ => return Err(unsupported("a quantifier behind a group", at, PATTERNS)),
+                _ => return Err(unsupported("a quantifier after a group", at, PATTERNS)),
             };
             if most.is_some_and(|most| most == 0 || most < least) {
                 return Err(PlannerError::new(format!("`{symbol}{quantifier}` fits no row"), span(at)).hint(PATTERNS));
@@ -200,12 +198,12 @@ struct Reader<'a> {
     variables: &'a [String],
     order_by: &'a Ident,
     items: Vec<Item>,
-    /// The next name is the unit of a function of times.
+    /// Whether the next identifier is the time unit of TIMESTAMPDIFF or TIMESTAMPADD rather than a column.
     is_unit: bool,
 }
 
 impl Reader<'_> {
-    /// The column that stands for an item.
+    /// Registers an item and returns the column that represents it.
     fn item(&mut self, variable: Option<usize>, read: Read, expr: Expr) -> Expr {
         let at = expr.span();
         let is_it = |item: &Item| (item.variable, item.read, &item.expr) == (variable, read, &expr);
@@ -216,10 +214,10 @@ impl Reader<'_> {
         Expr::Identifier(Ident::with_span(at, format!("{ITEM}{number}")))
     }
 
-    /// Removes the variables from the names of columns. Only one variable is allowed.
+    /// Strips the pattern variable from the column names in an expression and returns it. Only one variable is allowed.
     fn variable_of(&self, expr: &mut Expr) -> Result<Option<usize>, PlannerError> {
         let at = expr.span();
-        // The walk makes `v` of `a.v` and notes each column's variable; `None` for a column that names none.
+        // Rewrite `a.v` to `v` and record each column's variable; `None` for an unqualified column.
         let mut found = Vec::new();
         let _: ControlFlow<()> = visit_expressions_mut(expr, |expr| {
             match expr {
@@ -291,7 +289,7 @@ impl Reader<'_> {
             }
             _ if LIBRARY.aggregates.contains_key(&name.to_lowercase()) => {
                 let mut function = function.clone();
-                // `COUNT(a.*)`: the rows of a.
+                // `COUNT(a.*)` counts the rows of the variable `a`.
                 let mut all_of = None;
                 if let FunctionArguments::List(list) = &mut function.args
                     && let [FunctionArg::Unnamed(star @ FunctionArgExpr::QualifiedWildcard(_))] =

@@ -14,14 +14,14 @@ pub struct Rewriter {
     pub scalar_only: bool,
     pub own: Functions,
     pub ttls: Ttls,
-    /// The visitor is inside a query: the queries that follow are parts of it.
+    /// Whether the visitor has entered the top-level query, so that further queries are subqueries.
     pub is_inside: bool,
-    /// Output names of the SELECTs around the current node. None: the name is kept.
+    /// Output column names of the enclosing SELECTs. None: the column keeps its name.
     pub names: Vec<Vec<Option<String>>>,
 }
 
 impl Rewriter {
-    /// Replaces a call by a reference to it.
+    /// Records a table function call and returns the placeholder table that refers to it.
     pub fn replace(&mut self, call: TableCall, alias: Option<TableAlias>) -> TableFactor {
         let name = TableCall::reference(self.calls.len());
         self.calls.push(call);

@@ -1,4 +1,5 @@
-//! `(a, b) IN (SELECT x, y …)` in a WHERE or HAVING: EXISTS with a comparison for each value, since DataFusion's IN has one.
+//! Rewrites `(a, b) IN (SELECT x, y …)` in a WHERE or HAVING to EXISTS with one comparison per value, because
+//! DataFusion's IN takes only one value.
 
 use crate::planner::functions::names::is_aggregate;
 use crate::planner::statement::dialect::Flink;
@@ -86,7 +87,7 @@ fn exists(
     let column = |at: usize| format!("`__value_{at}`");
     let columns: Vec<String> = (0..values.len()).map(column).collect();
     let pairs: Vec<String> = columns.iter().map(|column| format!("TRUE = {column}")).collect();
-    // An unknown comparison excludes the row, too.
+    // For NOT IN, a comparison that is UNKNOWN excludes the row too.
     let unless = if negated { " IS NOT FALSE" } else { "" };
     let (columns, pairs) = (columns.join(", "), pairs.join(" AND "));
     let text = format!("SELECT 1 FROM (SELECT 1) AS `__rows` ({columns}) WHERE ({pairs}){unless}");
@@ -103,7 +104,7 @@ fn exists(
     Ok(Expr::Exists { subquery: query, negated })
 }
 
-/// Inserts the values to the left of their columns.
+/// Replaces the placeholder on the left of each comparison by the corresponding value.
 fn compare(condition: &mut Expr, values: &[Expr]) {
     match condition {
         Expr::Nested(inner) | Expr::IsNotFalse(inner) => compare(inner, values),

@@ -1,4 +1,5 @@
-//! `EXCEPT ALL` and `INTERSECT ALL`, which DataFusion takes for joins: they count, so each becomes a table call with two queries.
+//! Rewrites `EXCEPT ALL` and `INTERSECT ALL` to table calls over two queries. DataFusion would plan them as joins,
+//! which do not count duplicates.
 
 use super::rewriter::{Rewriter, visit};
 use super::table_call::TableCall;

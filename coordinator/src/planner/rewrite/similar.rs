@@ -31,8 +31,8 @@ pub fn rewritten(
     Ok(if negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(matches) } } else { matches })
 }
 
-/// The whole text must match: `%` is any text, `_` any character, the rest of SQL's signs are those of regular
-/// expressions. None for an escape at the end and for a bracket that is not closed.
+/// Translates the pattern to a regex for the whole string: `%` is any string, `_` any character, and SQL's other
+/// metacharacters are those of regular expressions. Returns None for a trailing escape or an unclosed bracket.
 fn regex(pattern: &str, escape: Option<char>) -> Option<String> {
     let mut out = String::from("^(?s:");
     let mut rest = pattern;

@@ -1,4 +1,4 @@
-//! One spelling for the expressions of a SELECT, so that those which mean the same are equal: `upper(t.k)` and `UPPER((k))`.
+//! Normalizes the expressions of a SELECT, so that equivalent ones such as `upper(t.k)` and `UPPER((k))` compare equal.
 
 use super::{ttl, using};
 use crate::planner::text::types;
@@ -10,7 +10,7 @@ use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
 
 pub struct Spelling {
-    /// For each column, the tables whose names the SELECT writes in front of it.
+    /// For each column name, the tables that qualify it anywhere in the SELECT.
     qualifiers: HashMap<String, HashSet<String>>,
 }
 
@@ -34,7 +34,7 @@ impl Spelling {
         Spelling { qualifiers }
     }
 
-    /// The result is only for comparisons.
+    /// Normalizes an expression. The result is only for comparisons.
     pub fn of(&self, expr: &Expr) -> Expr {
         let mut plain = expr.clone();
         let _ = visit_expressions_mut(&mut plain, |part| {
@@ -51,7 +51,7 @@ impl Spelling {
         plain
     }
 
-    /// A column keeps its table's name only where the SELECT names that column in two tables.
+    /// Normalizes a column. It keeps its qualifier only if the SELECT qualifies that column with two different tables.
     fn column(&self, parts: &[Ident]) -> Expr {
         let is_only = |table: &Ident, column: &Ident| {
             self.qualifiers.get(&column.value).is_some_and(|all| all.len() == 1 && all.contains(&table.value))
@@ -79,7 +79,7 @@ fn tables(from: &TableWithJoins) -> Vec<String> {
     std::iter::once(&from.relation).chain(from.joins.iter().map(|join| &join.relation)).flat_map(names).collect()
 }
 
-/// After an outer join with USING or NATURAL, `k` and `b.k` may be different columns.
+/// Whether the FROM has an outer join with USING or NATURAL, after which `k` and `b.k` may be different columns.
 fn merges_columns(tree: &TableWithJoins) -> bool {
     use JoinOperator::{FullOuter, Left, LeftOuter, Right, RightOuter};
     let merges = |operator: &JoinOperator| match operator {

@@ -12,7 +12,7 @@ use datafusion_sql::sqlparser::ast::{
 };
 
 impl Rewriter {
-    /// `f(TABLE t, …)` with positional or named arguments.
+    /// Parses `f(TABLE t, …)` with positional or named arguments.
     pub fn table_call(&mut self, expr: &Expr) -> Result<TableCall, PlannerError> {
         let at = span(expr.span());
         let accepted = format!("accepted: TABLE(f(…)) with f one of {}", TABLE_FUNCTIONS.join(", "));
@@ -82,11 +82,11 @@ impl Rewriter {
                 },
                 ParameterKind::OptionalText => match text(value) {
                     Some(text) => ArgumentValue::Text(text),
-                    None => return wrong(format!("`{value}` is no text in single quotes"), at),
+                    None => return wrong(format!("`{value}` is not a string in single quotes"), at),
                 },
                 ParameterKind::OptionalWords => match words(value) {
                     Some(words) => ArgumentValue::Words(words),
-                    None => return wrong(format!("`{value}` is no MAP of texts"), at),
+                    None => return wrong(format!("`{value}` is not a MAP of strings"), at),
                 },
                 ParameterKind::Number(read) | ParameterKind::OptionalNumber(read) => match read(value) {
                     Ok(number) => ArgumentValue::Number(number),
@@ -108,7 +108,7 @@ impl Rewriter {
     }
 }
 
-/// `TABLE_ARGUMENT(t, k…)` (the tokens' pre-pass; `t` may be a subquery), a name, or a subquery.
+/// Parses a table argument: `TABLE_ARGUMENT(t, k…)` from the token pre-pass (`t` may be a subquery), a name, or a subquery.
 fn table_argument(value: &Expr) -> Option<(TableFactor, Vec<Ident>)> {
     let path = |expr: &Expr| match expr {
         Expr::Identifier(ident) => Some(vec![ident.clone()]),
@@ -129,7 +129,7 @@ fn table_argument(value: &Expr) -> Option<(TableFactor, Vec<Ident>)> {
     }
 }
 
-/// `DESCRIPTOR(column, …)`.
+/// Parses `DESCRIPTOR(column, …)`.
 fn descriptor(value: &Expr) -> Option<Vec<Ident>> {
     let Expr::Function(function) = value else { return None };
     if !function.name.to_string().eq_ignore_ascii_case("DESCRIPTOR") {
@@ -146,7 +146,7 @@ fn text(value: &Expr) -> Option<String> {
     if let Expr::Value(text) = value { text.value.clone().into_string() } else { None }
 }
 
-/// `MAP['key', 'value', …]`.
+/// Parses `MAP['key', 'value', …]`.
 fn words(value: &Expr) -> Option<Vec<(String, String)>> {
     let Expr::Function(function) = value else { return None };
     let texts = arguments(function)?.iter().map(text).collect::<Option<Vec<String>>>()?;

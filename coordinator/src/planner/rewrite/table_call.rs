@@ -1,4 +1,4 @@
-//! Calls in FROM that leave the syntax tree and are planned separately.
+//! Calls in FROM that are extracted from the syntax tree and planned separately.
 
 use super::pattern::Recognize;
 use crate::planner::text::error::Span;
@@ -8,7 +8,7 @@ use datafusion_sql::sqlparser::ast::{Ident, ObjectName, ObjectNamePart, TableAli
 /// table with the name [`TableCall::reference`].
 #[derive(Clone, Debug)]
 pub struct TableCall {
-    /// The name in upper case.
+    /// The function's name in upper case.
     pub function: String,
     pub input: TableFactor,
     /// The right side of a set operation.
@@ -42,7 +42,7 @@ impl TableCall {
 
 #[derive(Clone, Debug)]
 pub struct Argument {
-    /// The name of its parameter.
+    /// The name of the parameter that the argument fills.
     pub parameter: &'static str,
     pub value: ArgumentValue,
     pub span: Span,
@@ -51,9 +51,9 @@ pub struct Argument {
 #[derive(Clone, Debug)]
 pub enum ArgumentValue {
     Descriptor(Vec<Ident>),
-    /// A literal; an INTERVAL in milliseconds.
+    /// A numeric literal, or an INTERVAL in milliseconds.
     Number(i64),
-    /// A MAP of texts.
+    /// A MAP of strings.
     Words(Vec<(String, String)>),
     Text(String),
     Model(String),

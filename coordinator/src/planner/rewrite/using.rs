@@ -56,7 +56,7 @@ fn named(factor: &TableFactor) -> Option<Ident> {
 /// Changes names in a query. `change` also gets whether the name is in a subquery.
 struct Names<F> {
     change: F,
-    /// Subqueries that are open.
+    /// The current subquery nesting depth.
     depth: usize,
 }
 

@@ -10,7 +10,7 @@ use datafusion_sql::sqlparser::ast::{
 
 const ACCEPTED: &str = "accepted: FROM o [LEFT] JOIN t FOR SYSTEM_TIME AS OF o.proc_time AS d ON o.key = d.key";
 
-/// Only at the right of JOIN … ON and LEFT JOIN … ON.
+/// Checks that FOR SYSTEM_TIME AS OF appears only on the right side of JOIN … ON or LEFT JOIN … ON.
 pub fn check(select: &Select) -> Result<(), PlannerError> {
     select.from.iter().try_for_each(check_tree)
 }
@@ -31,7 +31,7 @@ fn check_tree(tree: &TableWithJoins) -> Result<(), PlannerError> {
             return Err(unsupported(format!("`{version}`"), at, ACCEPTED));
         };
         if !matches!(time, Expr::Identifier(_) | Expr::CompoundIdentifier(_)) {
-            let error = PlannerError::new(format!("FOR SYSTEM_TIME AS OF `{time}`, which is no column"), span(at));
+            let error = PlannerError::new(format!("FOR SYSTEM_TIME AS OF `{time}`, which is not a column"), span(at));
             return Err(error.hint("accepted: a column AS PROCTIME() of the left table, as in o.proc_time"));
         }
         let what = match &join.join_operator {

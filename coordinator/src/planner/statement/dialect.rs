@@ -27,8 +27,8 @@ impl Dialect for Flink {
         ch.is_alphanumeric() || ch == '_' || ch == '$'
     }
 
-    /// These need backticks as names, as in Flink. Otherwise sqlparser reads each call whose inside is wrong twice, as
-    /// what it is and as a function of that name, and nested ones twice to the power of their depth.
+    /// These keywords need backticks to be used as names, as in Flink. Otherwise sqlparser would parse each malformed
+    /// call twice, as the special form and as a plain function, which takes exponential time for nested calls.
     fn is_reserved_for_identifier(&self, keyword: Keyword) -> bool {
         use Keyword::*;
         matches!(
@@ -118,7 +118,7 @@ fn parse_cast(parser: &mut Parser, kind: CastKind) -> Result<Expr, ParserError> 
     let cut = |cast: Expr, n: u64| call(Ident::new("SUBSTRING"), vec![cast, number(1), number(n)]);
     Ok(match fit {
         Fit::Any => cast,
-        // Longer than any text.
+        // No string can be this long, so nothing needs to be truncated.
         Fit::Most(n) if n >= i32::MAX as u64 => cast,
         Fit::Most(n) => cut(cast, n),
         Fit::Exactly(n) => call(Ident::new("RPAD"), vec![cut(cast, n), number(n), string(" ")]),
@@ -133,7 +133,7 @@ fn parse_cast(parser: &mut Parser, kind: CastKind) -> Result<Expr, ParserError> 
     })
 }
 
-/// `MAP[key, value, …]`.
+/// Parses `MAP[key, value, …]`.
 fn parse_map(parser: &mut Parser) -> Result<Expr, ParserError> {
     let name = parser.next_token();
     parser.expect_token(&Token::LBracket)?;

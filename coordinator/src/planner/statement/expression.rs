@@ -1,5 +1,5 @@
-//! Expressions of Flink that sqlparser does not read: what may follow the path in a JSON function, `IS JSON` and
-//! `BETWEEN SYMMETRIC`. They become calls with plain arguments.
+//! Flink expressions that sqlparser cannot parse: the clauses after the path in a JSON function, `IS JSON` and `BETWEEN
+//! SYMMETRIC`. They become calls with plain arguments.
 
 use crate::planner::text::build::{call, string};
 use crate::planner::text::token::{expect_word, span, unexpected, word, words};
@@ -15,7 +15,7 @@ pub type Result<T> = std::result::Result<T, ParserError>;
 /// Functions with clauses after their last argument.
 pub const WITH_CLAUSES: [&str; 3] = ["JSON_VALUE", "JSON_QUERY", "JSON_EXISTS"];
 
-/// A call of one of [`WITH_CLAUSES`], from its name on.
+/// Parses a call of one of [`WITH_CLAUSES`], starting at its name.
 pub fn json_function(parser: &mut Parser) -> Result<Expr> {
     let name = parser.next_token();
     let function = name.token.to_string().to_uppercase();
@@ -51,13 +51,13 @@ fn cast(expr: Expr, ty: &DataType, kind: CastKind, at: &datafusion_sql::sqlparse
     Expr::Cast { kind, expr: Box::new(expr), data_type, array: false, format: None }
 }
 
-/// Reads the one of these alternatives, of one or two words, that comes next.
+/// Consumes and returns whichever of these phrases, of one or two words, is next.
 fn one_of<'a>(parser: &mut Parser, accepted: &[&'a str]) -> Result<&'a str> {
     let found = accepted.iter().copied().find(|phrase| words(parser, phrase));
     found.map_or_else(|| unexpected(parser, &accepted.join(", ")), Ok)
 }
 
-/// `{NULL | ERROR | DEFAULT x} ON {EMPTY | ERROR}`: (mode, default) on empty, then on error.
+/// Parses `{NULL | ERROR | DEFAULT x} ON {EMPTY | ERROR}`. Returns the mode and default for ON EMPTY, then for ON ERROR.
 fn value_clauses(parser: &mut Parser) -> Result<[Expr; 4]> {
     let null = || Expr::Value(Value::Null.with_empty_span());
     let mut args = [string("NULL"), null(), string("NULL"), null()];
@@ -79,7 +79,8 @@ fn value_clauses(parser: &mut Parser) -> Result<[Expr; 4]> {
     Ok(args)
 }
 
-/// `[WITH … WRAPPER] {NULL | ERROR | EMPTY ARRAY | EMPTY OBJECT} ON {EMPTY | ERROR}`: the wrapper, on empty, on error.
+/// Parses `[WITH … WRAPPER] {NULL | ERROR | EMPTY ARRAY | EMPTY OBJECT} ON {EMPTY | ERROR}`. Returns the wrapper mode,
+/// the ON EMPTY mode and the ON ERROR mode.
 fn query_clauses(parser: &mut Parser) -> Result<[Expr; 3]> {
     let mut wrapper = "WITHOUT";
     if word(parser, "WITHOUT") {
@@ -99,16 +100,16 @@ fn query_clauses(parser: &mut Parser) -> Result<[Expr; 3]> {
     Ok([string(wrapper), string(then[0]), string(then[1])])
 }
 
-/// `ON EMPTY` is 0, `ON ERROR` 1.
+/// Parses `ON EMPTY` (returns 0) or `ON ERROR` (returns 1).
 fn on(parser: &mut Parser) -> Result<usize> {
     expect_word(parser, "ON")?;
     Ok(usize::from(one_of(parser, &["EMPTY", "ERROR"])? == "ERROR"))
 }
 
-/// `x IS [NOT] JSON [VALUE | SCALAR | ARRAY | OBJECT]`, `x [NOT] BETWEEN SYMMETRIC a AND b`, `x IS [NOT] DISTINCT FROM y`.
-/// None: another operator comes next. `level`: the precedence of BETWEEN.
+/// Parses `x IS [NOT] JSON [VALUE | SCALAR | ARRAY | OBJECT]`, `x [NOT] BETWEEN SYMMETRIC a AND b` or `x IS [NOT]
+/// DISTINCT FROM y`. Returns None for any other operator. `level` is the precedence of BETWEEN.
 pub fn infix(parser: &mut Parser, left: &Expr, level: u8) -> Option<Result<Expr>> {
-    // Takes one of two phrases, and says whether it is the one with NOT.
+    // Consumes one of two phrases, and returns whether it is the negated one.
     let takes = |parser: &mut Parser, plain: &str, not: &str| {
         if words(parser, plain) { Some(false) } else { words(parser, not).then_some(true) }
     };
@@ -125,7 +126,7 @@ pub fn infix(parser: &mut Parser, left: &Expr, level: u8) -> Option<Result<Expr>
     }))
 }
 
-/// sqlparser would read a following AND as part of the right side.
+/// Parses the right side of IS DISTINCT FROM, in which sqlparser would wrongly include a following AND.
 fn distinct(parser: &mut Parser, left: &Expr, negated: bool, level: u8) -> Result<Expr> {
     let sides = (Box::new(left.clone()), Box::new(parser.parse_subexpr(level)?));
     Ok(match negated {

@@ -17,16 +17,16 @@ use datafusion_sql::sqlparser::tokenizer::{Span as TokenSpan, Token, TokenWithSp
 
 #[derive(Debug, Default)]
 pub struct Hints {
-    /// Tables with other options, in the order of their names in the file.
+    /// The tables derived by hints, in the order in which the file names them.
     pub tables: Vec<CreateTable>,
     pub ttls: Ttls,
     lookups: Vec<LookupHint>,
-    /// A line for each hint that has no effect.
+    /// A notice for each hint that has no effect.
     pub notices: Vec<String>,
 }
 
 impl Hints {
-    /// Reads a comment that begins with `+`. `before`: the token before it.
+    /// Parses a comment that begins with `+`. `before` is the preceding token.
     pub fn add(&mut self, text: &str, at: TokenSpan, before: Option<&mut TokenWithSpan>) -> Result<(), PlannerError> {
         let at = span(at);
         let wrong = |error: ParserError| {
@@ -45,7 +45,7 @@ impl Hints {
             } else if word(&mut parser, STATE_TTL) {
                 let ttls = ttl::parse(options(&mut parser).map_err(wrong)?, at)?;
                 let Some(place) = select else {
-                    let error = PlannerError::new("the hint STATE_TTL behind no SELECT", at);
+                    let error = PlannerError::new("the hint STATE_TTL does not follow a SELECT", at);
                     return Err(error.hint("accepted: SELECT /*+ STATE_TTL('t' = '1 d') */ … FROM t"));
                 };
                 self.ttls.entry((place.line, place.column)).or_default().extend(ttls);
@@ -77,7 +77,7 @@ impl Hints {
                 Ok(())
             }
             _ => {
-                let error = PlannerError::new("the hint OPTIONS behind no table", at);
+                let error = PlannerError::new("the hint OPTIONS does not follow a table", at);
                 Err(error.hint("accepted: FROM t /*+ OPTIONS('key' = 'value') */"))
             }
         }
@@ -98,8 +98,8 @@ impl Hints {
 
     /// Replaces a table's name by that of a new table with these options.
     fn change(&mut self, table: &mut Word, place: TokenSpan, Options { values, places }: Options) {
-        // The name contains the keys only. Names are shown and logged, and state belongs to them; a value may be a
-        // password, and may change.
+        // The name contains only the option keys: names are shown, logged and identify state, whereas a value may be a
+        // password or may change.
         let keys: Vec<String> = values.keys().map(|key| format!("'{key}'")).collect();
         let like = Name { text: table.value.clone(), span: span(place) };
         let named = |number: usize| {

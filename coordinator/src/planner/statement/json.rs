@@ -17,8 +17,8 @@ const FUNCTIONS: [(&str, &str, &str); 4] = [
     ("JSON_ARRAYAGG", "JSON_ARRAYAGG ON NULL", "ABSENT"),
 ];
 
-/// Parses such a call, from its name on. None: another function follows. `colon`: the precedence of `:`, because
-/// sqlparser reads `key : value` as a path.
+/// Parses a JSON constructor call, starting at its name. Returns None for other functions. `colon` is the precedence of
+/// `:`, needed because sqlparser reads `key : value` as a path.
 pub fn constructor(parser: &mut Parser, colon: u8) -> Option<Result<Expr>> {
     let name = parser.peek_token_ref().token.to_string();
     let (_, with_words, default) = FUNCTIONS.iter().find(|(function, ..)| name.eq_ignore_ascii_case(function))?;
@@ -56,9 +56,9 @@ fn on_null(parser: &mut Parser) -> Option<&'static str> {
     ["NULL", "ABSENT"].into_iter().find(|mode| words(parser, &format!("{mode} ON NULL")))
 }
 
-/// Reads a key with its value. False: a single value, as a user-defined function may take it.
+/// Parses a key and its value. Returns false if there was only a single value, as in a call of a user-defined function.
 fn field(parser: &mut Parser, args: &mut Vec<Expr>, colon: u8) -> Result<bool> {
-    // `key` may be a column.
+    // `key` may be a column name rather than the keyword.
     let is_column = |token: &Token| matches!(token, Token::Colon | Token::Comma | Token::RParen | Token::Period);
     let has_key = peek_word(parser, 0, "KEY")
         && !peek_word(parser, 1, "VALUE")

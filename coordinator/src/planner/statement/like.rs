@@ -40,7 +40,7 @@ pub fn merge(mut new: CreateTable, like: &Like, base: &CreateTable) -> Result<Cr
     let twice = |what: String| {
         let message = format!("{what} is in table `{}` and here", like.table.text);
         PlannerError::new(message, like.table.span)
-            .hint("accepted: OVERWRITING … in the brackets behind LIKE, or EXCLUDING …")
+            .hint("accepted: OVERWRITING … in the brackets after LIKE, or EXCLUDING …")
     };
     let mut columns = Vec::new();
     for column in &base.columns {

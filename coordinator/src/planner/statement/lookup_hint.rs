@@ -16,11 +16,11 @@ const ACCEPTED: &str = "accepted: SELECT /*+ LOOKUP('table' = 't', 'capacity' = 
 
 #[derive(Debug)]
 pub struct LookupHint {
-    /// The place of its SELECT.
+    /// The position of the hint's SELECT.
     select: Location,
     /// The name or the alias of the table.
     table: String,
-    /// Options of the table.
+    /// The table options that the hint sets.
     values: BTreeMap<String, String>,
     span: Span,
 }
@@ -64,7 +64,7 @@ impl LookupHint {
         Ok(LookupHint { select, table, values, span })
     }
 
-    /// The position of its table's name among the tokens, and the options for it.
+    /// Finds the hinted table. Returns the index of its name among the tokens, and the options to apply.
     pub fn place(self, tokens: &[TokenWithSpan]) -> Result<(usize, Options), PlannerError> {
         let select = tokens.iter().position(|token| token.span.start == self.select).unwrap_or(0);
         let (mut open, mut known) = (0, Vec::new());
@@ -118,5 +118,5 @@ fn alias(tokens: &[TokenWithSpan]) -> Option<&str> {
 
 /// The error for a hint that does not follow a SELECT.
 pub fn behind_no_select(at: Span) -> PlannerError {
-    PlannerError::new("the hint LOOKUP behind no SELECT", at).hint(ACCEPTED)
+    PlannerError::new("the hint LOOKUP does not follow a SELECT", at).hint(ACCEPTED)
 }

@@ -1,5 +1,5 @@
-//! Statements: a recursive descent for Flink's DDL and job statements around sqlparser's grammar of queries,
-//! expressions and types.
+//! Parses statements: a recursive descent parser for Flink's DDL and job statements, around sqlparser's grammar of
+//! queries, expressions and types.
 
 pub mod dialect;
 pub mod expression;
@@ -34,7 +34,7 @@ pub fn parse(source: &Substituted) -> Result<(Vec<Statement>, Ttls, Vec<String>)
     let mut hinted = hints.tables.into_iter().peekable();
     let mut parser = Parser::new(&Flink).with_tokens_with_locations(tokens);
     let mut statements = Vec::new();
-    // The place of the open statement set. None outside of one.
+    // The position of the open statement set. None outside of one.
     let mut set: Option<Span> = None;
     loop {
         while parser.consume_token(&Token::SemiColon) {}
@@ -56,7 +56,7 @@ pub fn parse(source: &Substituted) -> Result<(Vec<Statement>, Ttls, Vec<String>)
         } else {
             let kind = statement(&mut parser, at)?;
             if set.is_some() && !matches!(kind, Kind::Insert { .. }) {
-                return Err(PlannerError::new("only INSERT INTO may stand in a statement set", at));
+                return Err(PlannerError::new("only INSERT INTO is allowed in a statement set", at));
             }
             // Tables with hints are declared just before the statement that names them.
             let end = parser.peek_token();
@@ -203,7 +203,7 @@ fn create_function(parser: &mut Parser) -> Result<Kind, ParserError> {
         return unexpected(parser, "WASM: functions are modules of WebAssembly, made from Rust, C and others");
     }
     if peek_word(parser, 0, "USING") {
-        return unexpected(parser, "the module behind AS, as in CREATE FUNCTION f AS 'file.wasm'");
+        return unexpected(parser, "the module after AS, as in CREATE FUNCTION f AS 'file.wasm'");
     }
     Ok(Kind::CreateFunction { name, source, unless_exists })
 }
@@ -231,7 +231,7 @@ fn drop_object(parser: &mut Parser) -> Result<Kind, ParserError> {
     Ok(Kind::Drop { what, name: name(parser)?, if_exists })
 }
 
-/// `SET 'key' = 'value'`; the client's older `SET key = value` too.
+/// Parses `SET 'key' = 'value'`, or the older `SET key = value` of Flink's SQL client.
 fn set(parser: &mut Parser) -> Result<Kind, ParserError> {
     parser.next_token();
     let key = option_word(parser, "SET 'key' = 'value'")?;

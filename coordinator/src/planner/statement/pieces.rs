@@ -39,7 +39,7 @@ pub fn if_not_exists(parser: &mut Parser) -> Result<bool, ParserError> {
     Ok(given)
 }
 
-/// One name. Catalogs and databases do not exist here.
+/// Parses an unqualified name. There are no catalogs or databases.
 pub fn name(parser: &mut Parser) -> Result<Name, ParserError> {
     let token = parser.peek_token();
     let Ident { value, .. } = parser.parse_identifier()?;
@@ -56,7 +56,7 @@ pub fn names(parser: &mut Parser) -> Result<Vec<Name>, ParserError> {
     Ok(names)
 }
 
-/// `(name type, …)` of a model, each with the key of its `METADATA [FROM 'key']` where that is accepted.
+/// Parses a model's `(name type, …)` list. If `takes_metadata`, also returns the key of each `METADATA [FROM 'key']`.
 pub fn fields(parser: &mut Parser, takes_metadata: bool) -> Result<Vec<(Field, Option<Name>)>, ParserError> {
     parser.expect_token(&Token::LParen)?;
     let fields = parser.parse_comma_separated(|parser| {
@@ -88,7 +88,7 @@ pub fn string(parser: &mut Parser) -> Result<String, ParserError> {
     }
 }
 
-/// `('key' = 'value', …)`.
+/// Parses `('key' = 'value', …)`.
 pub fn options(parser: &mut Parser) -> Result<Options, ParserError> {
     parser.expect_token(&Token::LParen)?;
     let mut options = Options::default();
@@ -109,7 +109,7 @@ pub fn options(parser: &mut Parser) -> Result<Options, ParserError> {
     Ok(options)
 }
 
-/// The options in `WITH (…)`, and the place of each key.
+/// The options in `WITH (…)`, and the position of each key.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     pub values: BTreeMap<String, String>,

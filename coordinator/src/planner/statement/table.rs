@@ -51,7 +51,7 @@ pub fn create_table(parser: &mut Parser) -> Result<Kind, PlannerError> {
     Ok(Kind::CreateTable(Box::new(table)))
 }
 
-/// A column, the watermark or the primary key.
+/// Parses a column, the watermark or the primary key.
 fn element(parser: &mut Parser, table: &mut CreateTable) -> Result<(), PlannerError> {
     let at = span(parser.peek_token().span);
     let located = |error| from_parser(error, at);
@@ -60,7 +60,7 @@ fn element(parser: &mut Parser, table: &mut CreateTable) -> Result<(), PlannerEr
         expect_word(parser, "AS").map_err(located)?;
         let expr = parser.parse_expr().map_err(located)?;
         if table.watermark.replace((column, expr, at)).is_some() {
-            return Err(PlannerError::new("a second WATERMARK", at).hint("accepted: one watermark a table"));
+            return Err(PlannerError::new("a second WATERMARK", at).hint("accepted: one watermark per table"));
         }
         return Ok(());
     }
@@ -89,7 +89,7 @@ fn element(parser: &mut Parser, table: &mut CreateTable) -> Result<(), PlannerEr
         return Ok(());
     }
     let (ty, nullable, fit) = types::parse_sized_type(parser).map_err(located)?;
-    // A column keeps all digits of its unit, but for one that has none.
+    // Columns are truncated only for TIMESTAMP(0); other precisions keep all digits of their storage unit.
     let fit = if matches!(fit, Fit::Digits(1..)) { Fit::Any } else { fit };
     let mut field = Field::new(&column.text, ty, nullable);
     if word(parser, "METADATA") {

@@ -1,5 +1,5 @@
-//! Functions that take a table, which are called only as `TABLE(…)` in FROM. Each has one row: its name, its parameters
-//! and its result.
+//! The table functions, which take a table and are called only as `TABLE(…)` in FROM. Each has one entry with its name,
+//! parameters and result.
 
 use crate::planner::text::interval;
 use ParameterKind::*;
@@ -14,7 +14,7 @@ const TIMECOL: Parameter = ("TIMECOL", Descriptor);
 const OFFSET: Parameter = ("OFFSET", OptionalNumber(interval::millis));
 const INTERVAL: ParameterKind = Number(interval::millis);
 
-// The parameters of the functions of models.
+// The parameters of the model functions.
 const INPUT: Parameter = ("INPUT", Table);
 const MODEL: Parameter = ("MODEL", Model);
 const ARGS: Parameter = ("ARGS", Descriptor);
@@ -27,11 +27,11 @@ pub struct TableFunction {
     pub gives: Gives,
 }
 
-/// The result of a call.
+/// The kind of result that a table function produces.
 #[derive(Clone, Copy)]
 pub enum Gives {
-    /// The rows with their windows. The window is made from the lengths in the order of the parameters; a missing offset
-    /// is 0.
+    /// The input rows with their windows. The function builds the window from the intervals in parameter order; a
+    /// missing offset is 0.
     Windows(fn([i64; 3]) -> Window),
     Model(OfModel),
     Changelog,
@@ -49,7 +49,7 @@ pub enum OfModel {
     Change,
 }
 
-/// Reads a literal as a number, or says what is wrong with it.
+/// Parses a literal as a number, or returns an error message.
 type Literal = fn(&Expr) -> Result<i64, String>;
 
 #[derive(Clone, Copy)]
@@ -125,7 +125,7 @@ const ALL: &[TableFunction] = &[
     },
     TableFunction {
         name: "ML_LEARN",
-        // One DESCRIPTOR has the inputs, whichever of the two it is.
+        // Both are optional: a single DESCRIPTOR, in either position, names the inputs.
         parameters: &[("INPUT", KeyedTable), MODEL, ("LABEL", OptionalDescriptor), ("ARGS", OptionalDescriptor)],
         usage: "accepted: ML_LEARN(TABLE t [PARTITION BY key], MODEL m, DESCRIPTOR(label), DESCRIPTOR(column, …))",
         gives: Gives::Model(OfModel::Learn),
@@ -162,7 +162,7 @@ const ALL: &[TableFunction] = &[
     },
 ];
 
-/// Their names.
+/// The names of all table functions.
 pub const TABLE_FUNCTIONS: [&str; ALL.len()] = {
     let mut names = [""; ALL.len()];
     let mut at = 0;

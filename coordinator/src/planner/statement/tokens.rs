@@ -1,8 +1,8 @@
-//! The tokens of a file, without its comments and hints.
+//! Tokenizes a file, without its comments and hints.
 //!
-//! A pre-pass rejects what Flink's lexer would not take (double quotes), takes the hints out and rewrites the few forms of
-//! table arguments that no expression grammar has: `TABLE t [PARTITION BY k]` becomes `TABLE_ARGUMENT(t, k)` and `MODEL m`
-//! becomes `m`, inside table functions.
+//! A pre-pass rejects what Flink's lexer would not accept (double quotes), extracts the hints, and rewrites the few
+//! forms of table arguments that no expression grammar has. Inside table functions, `TABLE t [PARTITION BY k]` becomes
+//! `TABLE_ARGUMENT(t, k)` and `MODEL m` becomes `m`.
 
 use super::dialect::Flink;
 use super::hints::Hints;
@@ -34,7 +34,7 @@ fn foreign(token: &Token) -> Option<&'static str> {
     })
 }
 
-/// The tokens of a file, without whitespace and comments, each with its place in the original; and the hints.
+/// Returns the file's hints, and its tokens without whitespace and comments, each with its position in the original file.
 pub fn tokens(source: &Substituted) -> Result<(Vec<TokenWithSpan>, Hints), PlannerError> {
     let tokens = Tokenizer::new(&Flink, &source.text).tokenize_with_location().map_err(|error| {
         let TokenizerError { message, location } = error;
@@ -64,7 +64,7 @@ pub fn tokens(source: &Substituted) -> Result<(Vec<TokenWithSpan>, Hints), Plann
                 kept.push(TokenWithSpan { token: Token::Gt, span: TokenSpan::new(token.span.start, middle) });
                 kept.push(TokenWithSpan { token: Token::Gt, span: TokenSpan::new(middle, token.span.end) });
             }
-            // `ROW<>`-like slips and `!=` stay as they are.
+            // All other tokens, including `!=` and typos like `ROW<>`, stay unchanged.
             other => kept.push(TokenWithSpan { token: other, span: token.span }),
         }
     }
@@ -138,7 +138,7 @@ fn pattern_clauses(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     out
 }
 
-/// `name AS …,`
+/// Appends the tokens `name AS what,`.
 fn define(name: &str, what: Vec<TokenWithSpan>, span: TokenSpan, out: &mut Vec<TokenWithSpan>) {
     out.push(TokenWithSpan { token: Token::make_word(name, None), span });
     out.push(TokenWithSpan { token: Token::make_keyword("AS"), span });
@@ -185,7 +185,7 @@ fn table_arguments(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
                 i += 1;
                 continue;
             }
-            // A query in parentheses is a table without the word.
+            // Drop TABLE before a query in parentheses, which is a valid argument without it.
             Token::Word(_)
                 if starts_argument
                     && is_word(token, "TABLE")
@@ -206,7 +206,7 @@ fn table_arguments(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     out
 }
 
-/// `TABLE a.b [PARTITION BY k | (k, …)]` from `at`; returns where it ends.
+/// Rewrites `TABLE a.b [PARTITION BY k | (k, …)]` starting at token `at`, and returns the index after it.
 fn table_argument(tokens: &[TokenWithSpan], at: usize, out: &mut Vec<TokenWithSpan>) -> usize {
     let span = tokens[at].span;
     let put = |out: &mut Vec<TokenWithSpan>, token: Token| out.push(TokenWithSpan { token, span });

@@ -23,13 +23,13 @@ pub enum Kind {
         unless_exists: bool,
     },
     CreateModel(Box<CreateModel>),
-    /// `source`: the text after AS.
+    /// `source` is the string after AS.
     CreateFunction {
         name: Name,
         source: Name,
         unless_exists: bool,
     },
-    /// Answered with a notice.
+    /// DESCRIBE, whose output is returned as a notice.
     Describe(Name),
     Show(Shown),
     Drop {
@@ -74,7 +74,7 @@ pub struct CreateTable {
     pub name: Name,
     pub unless_exists: bool,
     pub columns: Vec<ColumnDef>,
-    /// The column, the expression, and the place of the clause.
+    /// The WATERMARK clause: its column, its expression and its position.
     pub watermark: Option<(Name, Expr, Span)>,
     pub primary_key: Vec<Name>,
     pub partitioned_by: Vec<Name>,
@@ -103,7 +103,7 @@ impl CreateTable {
 #[derive(Clone, Debug)]
 pub struct ColumnDef {
     pub name: Name,
-    /// How values are fitted to the length of the type.
+    /// How values are truncated or padded to the declared length.
     pub fit: Fit,
     pub kind: ColumnDefKind,
 }
@@ -118,7 +118,7 @@ pub enum ColumnDefKind {
 #[derive(Clone, Debug)]
 pub struct Like {
     pub table: Name,
-    /// In the order of [`PARTS`].
+    /// The merge rule for each part, in the order of [`PARTS`].
     pub rules: [Rule; PARTS.len()],
 }
 
@@ -158,7 +158,7 @@ pub const WATERMARKS: usize = 5;
 pub struct CreateModel {
     pub name: Name,
     pub inputs: Schema,
-    /// Each with the key of its `METADATA`.
+    /// The output columns, each with its `METADATA` key, if any.
     pub outputs: Vec<(Field, Option<Name>)>,
     pub options: Options,
     pub unless_exists: bool,

@@ -17,15 +17,15 @@ pub struct Ttl {
     /// The name that the input has in the query.
     pub input: String,
     pub ms: i64,
-    /// The place of the hint.
+    /// The position of the hint.
     pub span: Span,
 }
 
-/// The times of one hint.
+/// Parses the TTLs of one hint.
 pub fn parse(options: Options, span: Span) -> Result<Vec<Ttl>, PlannerError> {
     let one = |(input, text): (String, String)| {
         let ms = parse_duration_ms(&text).and_then(|ms| i64::try_from(ms).ok());
-        let wrong = || PlannerError::new(format!("the hint STATE_TTL: '{input}' = '{text}' is no time"), span);
+        let wrong = || PlannerError::new(format!("the hint STATE_TTL: '{input}' = '{text}' is not a duration"), span);
         let ms = ms.ok_or_else(|| wrong().hint("accepted: '12 h', '1 d', and '0 s' for ever"))?;
         Ok(Ttl { input, ms, span })
     };

@@ -1,4 +1,4 @@
-//! Written casts and LIKE reach the worker as they were written: nothing is evaluated, compared or named without them.
+//! Tests that explicit casts and LIKE reach the worker unchanged: nothing is evaluated, compared or named without them.
 
 use super::{kinds, planned, refused};
 use ef_proto::plan::{OperatorKind, Plan, text};
@@ -20,7 +20,7 @@ fn filters(query: &str) -> Vec<String> {
         .collect()
 }
 
-/// What is selected, from the only Calc.
+/// The lowered form of a selected expression, from the plan's only Calc.
 fn selected(expr: &str) -> String {
     let plan = plan(&format!("SELECT {expr} AS x1 FROM t"));
     match kinds(&plan, "Calc")[..] {
@@ -62,13 +62,13 @@ fn constants_are_cast_by_the_rules_of_columns() {
     ] {
         assert_eq!(selected(expr), expected, "{expr}");
     }
-    // What means the same to everybody is still a plain constant.
+    // A cast on which Flink and DataFusion agree is still folded to a constant.
     assert_eq!(selected("CAST(5 AS BIGINT)"), "5");
     assert_eq!(selected("CAST(NULL AS INT)"), "NULL");
 }
 
 #[test]
-fn a_cast_tells_aggregates_and_keys_apart() {
+fn casts_distinguish_aggregates_and_keys() {
     for query in [
         "SELECT SUM(i), SUM(CAST(i AS BIGINT)) FROM t",
         "SELECT COUNT(DISTINCT CAST(ts AS DATE)), COUNT(DISTINCT ts) FROM t",
@@ -144,7 +144,7 @@ fn what_cannot_be_evaluated_is_refused_at_its_place() {
         ("i LIKE '1%'", "LIKE takes (string, pattern), found (INT, STRING)", 8),
         ("SUM(k)", "SUM takes (number), found (STRING)", 8),
         ("i[1]", "array[i] takes (array, position) or (map, key), found (INT, INT)", 1),
-        ("'a' 'b'", "unexpected `'b'` behind this", 8),
+        ("'a' 'b'", "unexpected `'b'` after this expression", 8),
         ("i == 1", "unexpected `==`", 10),
         ("i <=> 1", "accepted: a IS NOT DISTINCT FROM b", 10),
         ("i ^ 1", "there are no operators on bits", 10),

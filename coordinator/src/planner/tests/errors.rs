@@ -1,8 +1,8 @@
-//! Bad SQL: what the message says, and at which line and column.
+//! Tests errors for invalid SQL: the message, and its line and column.
 
 use super::{TABLES, refused, try_plan};
 
-/// (text, what the message contains, line, column). The line counts from the first line of the text, behind [`TABLES`].
+/// Each case is (SQL, expected message fragment, line, column). Lines count from the start of the SQL, after [`TABLES`].
 const BAD: &[(&str, &str, u64, u64)] = &[
     // Statements.
     ("SELEC 1;", "did you mean SELECT?", 1, 1),
@@ -16,7 +16,7 @@ const BAD: &[(&str, &str, u64, u64)] = &[
     ("DROP INDEX i;", "accepted: TABLE, VIEW, MODEL or FUNCTION", 1, 6),
     ("INSERT OVERWRITE o SELECT k, 1 FROM s;", "INSERT OVERWRITE is not supported", 1, 8),
     ("BEGIN STATEMENT SET;\nINSERT INTO o SELECT k, 1 FROM s;", "the statement set is not closed", 1, 1),
-    ("BEGIN STATEMENT SET;\nDROP TABLE s;\nEND;", "only INSERT INTO may stand in a statement set", 2, 1),
+    ("BEGIN STATEMENT SET;\nDROP TABLE s;\nEND;", "only INSERT INTO is allowed in a statement set", 2, 1),
     // Declarations.
     ("CREATE TABLE s (k INT);", "table `s` is already there", 1, 14),
     ("CREATE VIEW o AS SELECT k FROM s;", "table `o` is already there", 1, 13),
@@ -61,7 +61,7 @@ const BAD: &[(&str, &str, u64, u64)] = &[
     // Types.
     ("INSERT INTO o SELECT k FROM s;", "table `o` takes 2 columns, the query gives 1", 1, 13),
     ("INSERT INTO o (n) SELECT k, 1 FROM s;", "table `o` takes 1 columns, the query gives 2", 1, 13),
-    ("INSERT INTO o (k, k) SELECT k, k FROM s;", "column `k` twice", 1, 19),
+    ("INSERT INTO o (k, k) SELECT k, k FROM s;", "column `k` is listed twice", 1, 19),
     (
         "INSERT INTO o SELECT n, v FROM s;",
         "column `k` of table `o` is STRING, column 1 of the query (`n`) is INT",
@@ -98,7 +98,7 @@ const BAD: &[(&str, &str, u64, u64)] = &[
     ("SELECT k,\n  TUMBLE_START(ts, INTERVAL '1' SECOND) FROM s;", "TUMBLE_START is not supported", 2, 3),
     ("SELECT * FROM TABLE(WOBBLE(TABLE s));", "table function `WOBBLE` does not exist", 1, 21),
     ("SELECT * FROM TABLE(ML_PREDICT(TABLE s, MODEL m, DESCRIPTOR(v)));", "model `m` does not exist", 1, 47),
-    // What is known and not supported.
+    // Known but unsupported constructs.
     ("SELECT k FROM s ORDER BY k;", "ORDER BY without LIMIT is not supported", 1, 26),
     ("SELECT k FROM s OFFSET 2;", "this LIMIT is not supported", 1, 24),
     ("SELECT k FROM s LIMIT 3 FETCH FIRST 2 ROWS ONLY;", "this FETCH is not supported", 1, 1),
@@ -117,7 +117,7 @@ const BAD: &[(&str, &str, u64, u64)] = &[
         1,
         15,
     ),
-    ("SELECT /*+ OPTIONS('a'='b') */ k FROM s;", "the hint OPTIONS behind no table", 1, 8),
+    ("SELECT /*+ OPTIONS('a'='b') */ k FROM s;", "the hint OPTIONS does not follow a table", 1, 8),
     ("SELECT DISTINCT ON (k) k FROM s;", "DISTINCT ON is not supported", 1, 1),
     (
         "CREATE TABLE t (n INT) WITH ('connector' = 'datagen');\nSELECT a.n FROM t AS a JOIN t AS b ON a.n < b.n;",
@@ -158,7 +158,7 @@ const BAD: &[(&str, &str, u64, u64)] = &[
     ),
     (
         "SELECT * FROM s MATCH_RECOGNIZE (ORDER BY ts MEASURES a.v AS v PATTERN (a b) DEFINE c AS c.v > 1);",
-        "`c` is no variable of the pattern",
+        "`c` is not a variable of the pattern",
         1,
         85,
     ),
@@ -170,7 +170,12 @@ const BAD: &[(&str, &str, u64, u64)] = &[
     ),
     ("SELECT LEAD(n) OVER (ORDER BY ts) FROM s;", "the OVER window of LEAD is not supported", 1, 8),
     ("SELECT SUM(n) OVER w FROM s WINDOW v AS (ORDER BY ts);", "window `w` does not exist", 1, 20),
-    ("SELECT SUM(n) OVER w FROM s WINDOW w AS (ORDER BY ts), w AS (ORDER BY ts);", "window `w` twice", 1, 56),
+    (
+        "SELECT SUM(n) OVER w FROM s WINDOW w AS (ORDER BY ts), w AS (ORDER BY ts);",
+        "window `w` is defined twice",
+        1,
+        56,
+    ),
     // Options.
     (
         "CREATE TABLE t (a INT) WITH ('connector' = 'datagen',\n  'rows-per-secnd' = '5');\nSELECT * FROM t;",
@@ -218,7 +223,7 @@ const BAD: &[(&str, &str, u64, u64)] = &[
 ];
 
 #[test]
-fn bad_sql_is_refused_in_words_at_its_place() {
+fn bad_sql_is_refused_with_message_and_position() {
     let before = TABLES.lines().count() as u64;
     let mut wrong = String::new();
     for (sql, expected, line, column) in BAD {
@@ -248,7 +253,7 @@ fn the_message_shows_the_line_and_what_is_meant() {
 }
 
 #[test]
-fn of_a_long_line_the_message_shows_the_part_around_its_place() {
+fn long_line_is_cropped_around_the_error() {
     let long = format!("SELECT {}wrong, {}a FROM t;", "a, ".repeat(1_000), "a, ".repeat(1_000));
     let error = refused(&format!("CREATE TABLE t (a INT) WITH ('connector' = 'datagen');\n{long}"));
     assert_eq!((error.line, error.column), (2, 3_008));

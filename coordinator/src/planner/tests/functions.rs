@@ -1,4 +1,4 @@
-//! The types of calculations and calls, and which names there are.
+//! Tests the result types of operators and calls, and which function names exist.
 
 use super::{TABLES, bound, planned, refused};
 use ef_proto::schema::{DataType, Unit};
@@ -135,7 +135,7 @@ fn functions_have_flinks_names_and_no_others() {
     }
 }
 
-/// Microseconds of one end count, though the other one has none.
+/// The microseconds of one bound matter, even if the other bound has none.
 #[test]
 fn ends_of_periods_are_compared_whole() {
     let columns = "coarse TIMESTAMP(3), fine TIMESTAMP(6)";
@@ -145,7 +145,7 @@ fn ends_of_periods_are_compared_whole() {
     assert!(text.contains("CAST(coarse AS TIMESTAMP(6))") && !text.contains("CAST(fine"), "{text}");
 }
 
-/// PI is a column where there is one, and else the number.
+/// PI refers to a column of that name if there is one, and otherwise to the constant.
 #[test]
 fn names_and_comparisons_that_stand_for_others() {
     let number = ef_proto::plan::text(&planned(&format!("{TABLES} SELECT v * PI AS x FROM s WHERE v < pi;"), 1));
@@ -167,12 +167,12 @@ fn names_and_comparisons_that_stand_for_others() {
 }
 
 #[test]
-fn texts_of_json_are_marked_and_types_are_named_while_planning() {
+fn json_strings_are_marked_and_typeof_is_resolved_at_plan_time() {
     let literals = |query: &str| {
         let plan = planned(&format!("{TABLES} INSERT INTO o SELECT {query}, CAST(1 AS BIGINT) FROM s;"), 1);
         format!("{plan:?}")
     };
-    // A JSON text stands in another one as it is, also where a column of a subquery is used twice.
+    // A JSON value is embedded unquoted in another, even if a subquery's column is used twice.
     assert!(literals("JSON_OBJECT('a' VALUE JSON_ARRAY(k), 'b' VALUE k)").contains("NULL +-"));
     assert!(literals("TYPEOF(n)").contains("\"INT\""));
     assert!(literals("TYPEOF(PARSE_JSON(k)['a'])").contains("\"VARIANT\""));

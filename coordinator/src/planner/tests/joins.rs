@@ -1,4 +1,4 @@
-//! Which joins keep their rows for a time only, and where event time goes on behind them.
+//! Tests which joins are interval joins, and where time attributes survive a join.
 
 mod first_rows;
 mod subqueries;
@@ -37,13 +37,13 @@ fn a_join_keeps_its_rows_as_long_as_its_condition_asks_for() {
             assert!(!join.updates(), "{sql}");
         }
     }
-    // Rows of a GROUP BY may be taken back at any time.
+    // Rows of a GROUP BY may be retracted at any time.
     let grouped = "SELECT a.k FROM s AS a JOIN (SELECT k, ts, COUNT(*) AS n FROM s GROUP BY k, ts) AS b ON a.k = b.k AND a.ts = b.ts;";
     assert_eq!(join(grouped).interval, None);
 }
 
 #[test]
-fn windows_follow_a_join_within_a_time_and_no_other() {
+fn windows_can_follow_only_interval_joins() {
     let windows = |kind: &str, condition: &str, time: &str| {
         format!(
             "{TABLES}CREATE VIEW j AS SELECT a.ts AS l, b.ts AS r FROM s AS a {kind} JOIN s AS b ON a.k = b.k{condition};
@@ -69,7 +69,7 @@ fn windows_follow_a_join_within_a_time_and_no_other() {
 }
 
 #[test]
-fn the_first_rows_of_a_window_leave_once() {
+fn window_top_n_emits_rows_once() {
     let top = |keys: &str| {
         let hours = "SELECT n, COUNT(*) AS c, window_start, window_end FROM TABLE(TUMBLE(TABLE s, DESCRIPTOR(ts), INTERVAL '1' HOUR))
                      GROUP BY n, window_start, window_end";
@@ -87,7 +87,7 @@ fn the_first_rows_of_a_window_leave_once() {
 }
 
 #[test]
-fn a_bound_on_the_first_rows_is_found_among_other_conditions() {
+fn top_n_bound_is_found_among_other_conditions() {
     let limit = |condition: &str| {
         let numbered = "SELECT k, n, n * 2 AS m, ROW_NUMBER() OVER (PARTITION BY k ORDER BY n DESC) AS place FROM s";
         let plan = planned(&format!("{TABLES}SELECT k, m FROM ({numbered}) WHERE {condition};"), 1);

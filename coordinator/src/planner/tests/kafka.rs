@@ -1,4 +1,4 @@
-//! Tables in Kafka: what their source reads after pruning, and what is refused, where.
+//! Tests Kafka tables: what their source reads after pruning, and which errors are reported where.
 
 use super::{planned, refused};
 use ef_proto::connector::{KafkaSource, SourceConnector};
@@ -55,7 +55,7 @@ fn a_key_that_is_known_by_positions_stays_whole() {
     assert_eq!(kafka.key.as_ref().map(|key| key.columns.clone()), Some(vec![0, 2]));
 }
 
-/// Rules in Kafka, and rows that are compared with them: by their newest version, and by that of a row's time.
+/// Plans a query that joins rows with a Kafka table of rules, by their newest version or by event time.
 fn ruled(with: &str, query: &str) -> Plan {
     let sql = format!(
         "CREATE TABLE rules (kind STRING, id INT NOT NULL, most INT NOT NULL, at TIMESTAMP(3),
@@ -120,7 +120,7 @@ fn upsert_kafka_is_read_as_the_newest_row_of_each_key() {
     assert!(error.contains("'upsert-kafka' needs PRIMARY KEY"), "{error}");
 }
 
-/// State of a job that runs today belongs to the same operators when its rules can be deleted.
+/// Existing jobs keep their operator ids, and so their state, when their rules table starts to support deletes.
 #[test]
 fn operators_are_the_same_whether_rules_can_be_deleted_or_not() {
     let ids = |with: &str, query: &str| {
@@ -137,7 +137,7 @@ fn operators_are_the_same_whether_rules_can_be_deleted_or_not() {
 }
 
 #[test]
-fn a_source_has_as_many_subtasks_as_its_table_says() {
+fn source_parallelism_comes_from_its_table() {
     let subtasks = |more: &str| {
         let table = format!(
             "CREATE TABLE t (a INT) WITH ({WITH}, 'format' = 'json'{more}); SELECT a, COUNT(*) FROM t GROUP BY a;"

@@ -1,4 +1,4 @@
-//! Lookup joins: Flink's syntax, what makes the key, what is refused and where.
+//! Tests lookup joins: Flink's syntax, the choice of the key, and errors.
 
 use super::{kinds, planned, refused, try_plan};
 use ef_proto::connector::lookup::LookupConnector;
@@ -47,8 +47,8 @@ fn right(join: &LookupJoin) -> Vec<&str> {
 }
 
 #[test]
-fn what_a_key_is_not_asked_by_is_a_condition_of_the_pair() {
-    // No PRIMARY KEY, and none is named in the address: by what the rows are joined.
+fn non_key_comparisons_become_join_filters() {
+    // Without a PRIMARY KEY or a key in the URL, the join columns are the key.
     for table in ["flat", "plain"] {
         let plain = "CREATE TABLE plain (id INT, name STRING)
             WITH ('connector' = 'http', 'url' = 'http://localhost/', 'format' = 'json');";
@@ -139,7 +139,7 @@ fn computed_columns_of_the_table_are_calculated_behind_the_lookup_and_null_witho
 }
 
 #[test]
-fn settings_are_those_of_tables_that_say_nothing() {
+fn set_options_are_defaults_for_lookup_tables() {
     let sql = "SET 'table.exec.async-lookup.buffer-capacity' = '7';
         SET 'table.exec.async-lookup.timeout' = '2 s';
         SELECT o.amount, name FROM orders AS o JOIN flat FOR SYSTEM_TIME AS OF o.proc_time ON device_id = id;";
@@ -151,7 +151,7 @@ fn settings_are_those_of_tables_that_say_nothing() {
 }
 
 #[test]
-fn the_hint_lookup_speaks_of_one_join() {
+fn lookup_hint_applies_to_one_join() {
     let sql = "SELECT /*+ LOOKUP('table' = 'f', 'async' = 'true', 'capacity' = '9', 'timeout' = '2 s', 'retry-predicate' = 'lookup_miss',
           'retry-strategy' = 'fixed_delay', 'fixed-delay' = '3 s', 'max-attempts' = '4'),
           LOOKUP('table' = 'rooms', 'capacity' = '8') */ f.name, rooms.area
@@ -215,7 +215,7 @@ fn explain_shows_where_and_by_what_rows_are_looked_up() {
     assert!(text.contains(expected), "{text}");
 }
 
-/// (query, what the message contains, line and column where they are sure).
+/// Each case is (query, expected message fragment, line and column if they are checked).
 const BAD: &[(&str, &str, Option<(u64, u64)>)] = &[
     (
         "SELECT room FROM orders AS o\nJOIN devices FOR SYSTEM_TIME AS OF o.ts AS d ON o.device_id = d.id;",
@@ -229,7 +229,7 @@ const BAD: &[(&str, &str, Option<(u64, u64)>)] = &[
     ),
     (
         "SELECT area FROM orders AS o\nJOIN rooms FOR SYSTEM_TIME AS OF r.p AS r ON o.site = r.site AND r.room = 'x';",
-        "which is no column of the left side of the join",
+        "which is not a column of the left side of the join",
         Some((2, 34)),
     ),
     (
@@ -274,12 +274,12 @@ const BAD: &[(&str, &str, Option<(u64, u64)>)] = &[
     ),
     (
         "SELECT room FROM orders AS o JOIN devices FOR SYSTEM_TIME AS OF o.proc_time AS d ON o.site = d.site;",
-        "`id` is of the key of table `devices`, and the join does not compare it",
+        "`id` is part of the key of table `devices`, and the join does not compare it",
         None,
     ),
     (
         "SELECT area FROM orders AS o JOIN rooms FOR SYSTEM_TIME AS OF o.proc_time AS r ON o.site = r.site;",
-        "`room` is of the key of table `rooms`",
+        "`room` is part of the key of table `rooms`",
         None,
     ),
     (
@@ -308,17 +308,17 @@ const BAD: &[(&str, &str, Option<(u64, u64)>)] = &[
         "which is not a time attribute",
         None,
     ),
-    ("SELECT room FROM devices;", "table `devices` with 'connector' = 'redis' is no stream to read", None),
+    ("SELECT room FROM devices;", "table `devices` with 'connector' = 'redis' cannot be read as a stream", None),
     (
         "SELECT room FROM orders AS o JOIN devices AS d ON o.device_id = d.id;",
-        "table `devices` with 'connector' = 'redis' is no stream to read",
+        "table `devices` with 'connector' = 'redis' cannot be read as a stream",
         None,
     ),
     ("SET 'table.exec.async-lookup.output-mode' = 'NEVER'; SELECT k FROM s;", "'ORDERED', or 'ALLOW_UNORDERED'", None),
 ];
 
 #[test]
-fn lookups_that_cannot_be_are_refused_in_words_at_their_place() {
+fn invalid_lookups_are_refused_with_message_and_position() {
     let before = TABLES.lines().count() as u64;
     let mut wrong = String::new();
     for (sql, expected, place) in BAD {

@@ -1,6 +1,6 @@
-//! The table of Flink's SQL in `docs/flink.md`: each line is planned here, and the manual has what comes out. And the list of
-//! functions in `docs/sql-functions.md`: it has all of them, and no other. Its examples run in `tests/manual.rs`. SET options are
-//! in `docs/settings.md`, those of checkpoints in `docs/state.md`.
+//! Checks the manual against the planner. Each row of the Flink SQL table in `docs/flink.md` is planned here, and must
+//! match the result. `docs/sql-functions.md` must list exactly the existing functions; its examples run in
+//! `tests/manual.rs`. SET options must be in `docs/settings.md`, or in `docs/state.md` for checkpoints.
 
 use super::{AnyModel, try_plan};
 use crate::planner::contract::options::PlanOptions;
@@ -11,16 +11,16 @@ use Here::{Differs, Missing, Same};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-/// How a part of Flink's SQL is here.
+/// How well a Flink SQL feature is supported.
 enum Here {
     Same,
-    /// It works, and differs in this.
+    /// Supported, with this difference.
     Differs(&'static str),
-    /// What the message says, and what to write instead.
+    /// Not supported: the expected error message, and the suggested alternative.
     Missing(&'static str, &'static str),
 }
 
-/// For the statements of [`PARTS`]. `t` and `v` do not end, `names` does.
+/// The tables for the statements in [`PARTS`]. `t` and `v` are unbounded, `names` is bounded.
 const TABLES: &str = "
 CREATE TABLE t (k STRING, n INT, v DOUBLE, tags ARRAY<STRING>, ts TIMESTAMP(3), p AS PROCTIME(), WATERMARK FOR ts AS ts)
 WITH ('connector' = 'datagen', 'fields.tags.null-rate' = '1');
@@ -29,7 +29,7 @@ CREATE TABLE names (k STRING, name STRING) WITH ('connector' = 'filesystem', 'pa
 CREATE TABLE sink (k STRING, n BIGINT) WITH ('connector' = 'print');
 ";
 
-/// What Flink has, an example, and how it is here.
+/// Each entry is a Flink feature, an example, and its support in EdgeFlow.
 const PARTS: &[(&str, &str, Here)] = &[
     ("CREATE TABLE … LIKE", "CREATE TABLE u LIKE t; SELECT k FROM u;", Same),
     ("CREATE TABLE … AS SELECT", "CREATE TABLE u WITH ('connector' = 'print') AS SELECT k FROM t;", Same),
@@ -182,7 +182,7 @@ fn line(part: &str, here: &Here) -> String {
 }
 
 #[test]
-fn the_manual_says_what_becomes_of_flinks_sql() {
+fn manual_matches_flink_sql_support() {
     let updated = "CREATE VIEW updated AS SELECT k, LAST_VALUE(ts) AS ts FROM t GROUP BY k;";
     let (mut wrong, mut table) = (String::new(), "| Flink | EdgeFlow |\n|---|---|\n".to_string());
     for (part, sql, here) in PARTS {
@@ -207,10 +207,10 @@ fn the_manual_says_what_becomes_of_flinks_sql() {
     assert!(found == table, "docs/flink.md differs (UPDATE_GOLDEN=1 writes it):\n{table}");
 }
 
-/// What is written like a function and is none to the planner.
+/// Syntax that looks like a function call but is not a function to the planner.
 const SYNTAX: [&str; 4] = ["CAST", "EXTRACT", "POSITION", "TRY_CAST"];
 
-/// The names in `A(x [, y]), B(x, y)`: what stands outside of brackets.
+/// Extracts the function names from a list like `A(x [, y]), B(x, y)`.
 fn names(calls: &str) -> Vec<String> {
     let (mut depth, mut outside) = (0, String::new());
     for c in calls.chars() {

@@ -1,4 +1,4 @@
-//! The front, from text to plans: what is accepted and what it means, what is refused, with which words and where.
+//! Tests the planner from SQL to plans: what is accepted and what it means, and the messages and positions of errors.
 
 mod casts;
 mod errors;

@@ -1,4 +1,4 @@
-//! Models of the registry and learners: what is refused, and what the plan refers to.
+//! Tests registry models and learners: what is rejected, and what the plan refers to.
 
 use super::{TABLES, try_plan};
 

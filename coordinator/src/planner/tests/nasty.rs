@@ -1,5 +1,5 @@
-//! Texts that no person would write, and files as editors and generators leave them. Each works or gets a clear error;
-//! none may take the process with it.
+//! Tests pathological SQL, and quirks of files from editors and generators. Each input must work or get a clear error;
+//! none may crash the process.
 
 use super::{TABLES, planned, refused, try_plan};
 use crate::planner::text::error::PlannerError;
@@ -165,13 +165,13 @@ fn expressions_that_repeat_their_values_are_an_error_when_they_nest() {
     let columns: String = (0..40).map(|i| format!(", c{} AS c{i} + c{i}", i + 1)).collect();
     let error = refused(&format!("CREATE TABLE t (c0 INT{columns}) WITH ('connector' = 'datagen'); SELECT c0 FROM t;"));
     assert!(error.message.contains("too many parts"), "{error}");
-    // A text that has many parts itself may look at them twice.
+    // An expression that is already large as written may still be duplicated once.
     let list: Vec<String> = (0..20_000).map(|i| i.to_string()).collect();
     planned(&format!("{source}SELECT COALESCE(a IN ({}), FALSE) FROM t;", list.join(", ")), 1);
 }
 
 #[test]
-fn subqueries_that_have_the_query_around_them_once_more_are_an_error_when_they_follow_one_another() {
+fn chained_correlated_subqueries_hit_the_plan_size_limit() {
     let source = "CREATE TABLE t (a INT) WITH ('connector' = 'filesystem', 'path' = 't', 'format' = 'json');\n";
     let lateral = |i: usize| format!(", LATERAL (SELECT COUNT(*) AS c FROM t WHERE t.a < x{i}.c) AS x{}", i + 1);
     let sql = |n: usize| {

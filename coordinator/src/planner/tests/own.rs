@@ -1,4 +1,4 @@
-//! Functions of one's own: where they may stand, their types, and what travels with the plan.
+//! Tests user-defined functions: where they are allowed, their types, and what is embedded in the plan.
 
 use super::{kinds, planned, refused};
 use ef_proto::expr::ExprKind;
@@ -75,18 +75,18 @@ fn an_aggregate_takes_its_arguments_as_a_row() {
         ),
         2,
     );
-    // Where rows are updated, it must take them back.
+    // Over a changelog, the aggregate must support retraction.
     let updated = "(SELECT k, SUM(v) AS v, COUNT(*) AS n FROM s GROUP BY k)";
     planned(&format!("{TABLES} SELECT undone(v) FROM {updated};"), 2);
     let error = refused(&format!("{TABLES} SELECT middle(v, CAST(n AS INT)) FROM {updated};")).to_string();
-    assert!(error.contains("takes no rows back") && error.contains("middle_remove"), "{error}");
+    assert!(error.contains("does not support retraction") && error.contains("middle_remove"), "{error}");
 }
 
 #[test]
 fn mistakes_are_named_at_their_place() {
     let wrong = [
         ("CREATE FUNCTION f AS 'gone.wasm';", "'gone.wasm': No such file"),
-        ("CREATE FUNCTION f AS 'text.wasm';", "no WebAssembly module"),
+        ("CREATE FUNCTION f AS 'text.wasm';", "not a WebAssembly module"),
         ("CREATE FUNCTION f AS 'large.wasm';", "build it for size"),
         ("CREATE FUNCTION f AS 'functions.wasm';", "accepted: 'functions.wasm#name' with one of fahrenheit, words"),
         ("CREATE FUNCTION f AS 'functions.wasm#g';", "has no function `g`"),
@@ -107,11 +107,11 @@ fn mistakes_are_named_at_their_place() {
         let error = refused(&format!("{TABLES} {sql}")).to_string();
         assert!(error.contains(expected), "{sql}\n{error}\nnot: {expected}");
     }
-    // A module with one function needs no name for it.
+    // If the module has only one function, its name need not match.
     planned(&format!("{TABLES} CREATE FUNCTION f AS 'one.wasm'; SELECT f(n) FROM s;"), 1);
 }
 
-/// Names that came to the language later do not take those of functions that users had before.
+/// Built-in functions that were added later do not displace users' functions of the same name.
 #[test]
 fn functions_keep_names_that_the_language_got_after_them() {
     for name in ["split", "JSON_ARRAY", "percentile"] {

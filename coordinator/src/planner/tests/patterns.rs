@@ -1,4 +1,4 @@
-//! MATCH_RECOGNIZE: what the plan takes over of it, and what is refused.
+//! Tests MATCH_RECOGNIZE: how it is planned, and what is rejected.
 
 use super::{planned, refused};
 use ef_proto::plan::{Match, OperatorKind};
@@ -16,7 +16,7 @@ fn pattern(before: &str, parts: &str) -> Match {
 }
 
 #[test]
-fn the_time_of_other_states_does_not_hold_for_patterns() {
+fn state_ttl_does_not_apply_to_patterns() {
     let of = pattern(
         "SET 'table.exec.state.ttl' = '1 s';",
         "ORDER BY ts MEASURES a.v AS v PATTERN (a b) DEFINE a AS a.v > 1",

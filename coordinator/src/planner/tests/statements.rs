@@ -1,4 +1,4 @@
-//! Declarations, variables and queries that are right, and what they become.
+//! Tests the plans of valid declarations, variables and queries.
 
 use super::{AnyModel, TABLES, bound, kinds, planned, refused};
 use crate::planner::bind::bound::Target;
@@ -26,7 +26,7 @@ fn types(query: &str) -> Vec<DataType> {
     sink.schema.fields.iter().map(|field| field.ty.clone()).collect()
 }
 
-/// The names of the same.
+/// The names of the columns that a query over [`TABLES`] prints.
 #[track_caller]
 fn names(query: &str) -> Vec<String> {
     let plan = planned(&format!("{TABLES}{query}"), 1);
@@ -87,7 +87,7 @@ fn metadata_columns_come_by_their_keys() {
 }
 
 #[test]
-fn what_nobody_reads_is_pruned_from_datagen_with_its_options() {
+fn unread_columns_are_pruned_from_datagen_with_their_options() {
     let plan = planned(
         "CREATE TABLE t (a INT, b STRING, c BIGINT, d DOUBLE, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'datagen',
            'fields.a.min' = '1', 'fields.b.length' = '7', 'fields.c.kind' = 'sequence', 'fields.c.start' = '5', 'fields.c.end' = '9',
@@ -102,7 +102,7 @@ fn what_nobody_reads_is_pruned_from_datagen_with_its_options() {
     assert_eq!(datagen.fields.len(), 3);
     assert!(matches!(datagen.fields[0], DatagenField::Text { length: 7, .. }), "{:?}", datagen.fields);
     assert!(matches!(datagen.fields[1], DatagenField::Float { max, .. } if max == 0.5), "{:?}", datagen.fields);
-    // The sequence still ends the table, though its column is gone.
+    // The sequence still bounds the table, although its column is pruned.
     assert_eq!(datagen.number_of_rows, Some(5));
 }
 
@@ -176,7 +176,7 @@ fn variables_are_filled_in_everywhere_but_in_comments() {
         text.contains("filesystem 'data/in'") && text.contains("columns=[b, d]") && text.contains("(a > 3)"),
         "{text}"
     );
-    // The place is that of the file as written, whatever the value's length.
+    // The error position refers to the original file, whatever the value's length.
     let error = plan(&sql.replace("'${dir}' AS d", "'${dir}' AS d, wrong"), &vars, options(), &AnyModel).unwrap_err();
     assert_eq!((error.line, error.column), (3, 45), "{error}");
 }
@@ -240,7 +240,7 @@ fn a_union_all_takes_columns_by_position_and_widens_types() {
 }
 
 #[test]
-fn windows_are_as_the_arguments_say() {
+fn windows_match_their_arguments() {
     let hour = 3_600_000;
     let day = 24 * hour;
     for (call, expected) in [
@@ -308,7 +308,7 @@ fn sessions_have_rows_where_no_group_by_takes_them_over() {
 }
 
 #[test]
-fn sessions_that_leave_as_they_are_have_all_rows_below() {
+fn unaggregated_sessions_get_all_input_rows() {
     let of = "TABLE(SESSION(TABLE s PARTITION BY k, DESCRIPTOR(ts), INTERVAL '1' MINUTE))";
     for query in [
         format!("SELECT n, window_end, x + x AS y FROM (SELECT n, window_end, v * 3 AS x FROM {of} WHERE n > 1)"),
@@ -419,7 +419,7 @@ fn literals_have_flinks_types() {
 }
 
 #[test]
-fn unknown_options_are_passed_over_with_a_notice_that_shows_no_value() {
+fn unknown_options_are_ignored_with_a_notice_that_shows_no_value() {
     let sql = "SET 'my.own.key' = 'hunter2';
 SET 'parallelism.defalt' = '7';
 SET 'execution.checkpoint.interval' = '5 s';
@@ -441,7 +441,7 @@ SELECT id FROM t;";
 }
 
 #[test]
-fn partitions_that_are_not_made_are_told() {
+fn partitioned_by_gets_a_no_effect_notice() {
     let table = |name: &str, with: &str| {
         format!("CREATE TABLE {name} (id INT, day STRING) PARTITIONED BY (day) WITH ({with});\n")
     };
@@ -508,7 +508,7 @@ fn distinct_from_binds_closer_than_and() {
 }
 
 #[test]
-fn a_hint_says_how_long_the_rows_of_each_input_are_kept() {
+fn state_ttl_hint_sets_ttl_per_input() {
     let ttls = |sql: &str| {
         let plan = planned(&format!("{TABLES} SET 'table.exec.state.ttl' = '1 h'; {sql}"), 1);
         let of = |op: &OperatorKind| match op {

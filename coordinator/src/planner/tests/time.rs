@@ -96,12 +96,12 @@ fn what_is_no_time_attribute_is_refused_with_the_reason() {
         ("plain", "ts", "table `plain` has no watermark on `ts`"),
         ("s", "k", "the watermark of table `s` is on `ts`, not on `k`"),
         ("later", "ts", "is calculated, so it carries no watermark"),
-        ("minutes", "window_start", "is no time attribute behind a GROUP BY; window_time"),
+        ("minutes", "window_start", "is not a time attribute after a GROUP BY; window_time"),
         ("minutes", "latest", "an aggregate carries no watermark"),
-        ("assigned", "ts", "behind a window function the time attribute is window_time, not `ts`"),
+        ("assigned", "ts", "after a window function the time attribute is window_time, not `ts`"),
         ("assigned", "window_end", "is a window's bound; its time attribute is window_time"),
-        ("grouped", "ts", "is no time attribute behind a GROUP BY"),
-        ("distinct_ts", "ts", "is no time attribute behind a DISTINCT"),
+        ("grouped", "ts", "is not a time attribute after a GROUP BY"),
+        ("distinct_ts", "ts", "is not a time attribute after a DISTINCT"),
         ("half", "ts", "table `plain` has no watermark"),
         ("mixed", "ts", "is event time in one part of the UNION and processing time in another"),
     ] {
@@ -150,7 +150,7 @@ fn windows_of_instants_follow_the_sessions_time_zone() {
     for query in [
         format!("SELECT {columns} FROM {windows};"),
         format!("SELECT {columns} FROM {windows} GROUP BY {columns};"),
-        // Windows that the rows carry already.
+        // Windows that were already assigned to the rows.
         format!(
             "SELECT {columns} FROM (SELECT * FROM {windows} WHERE window_start < window_end) AS w GROUP BY {columns};"
         ),

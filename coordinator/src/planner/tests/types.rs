@@ -1,4 +1,4 @@
-//! Flink's type names.
+//! Tests Flink's type names.
 
 use super::{bound, refused};
 use crate::planner::bind::bound::Bound;
@@ -79,7 +79,7 @@ fn type_names_mean_what_they_mean_in_flink() {
         let declared = bound(&format!("CREATE TABLE t (c {sql});"));
         assert_eq!(column(&declared).ty, expected, "{sql}");
         assert!(column(&declared).nullable, "{sql}");
-        // A computed column has its type from the expression: CAST knows the same names.
+        // A computed column gets its type from the expression, which checks that CAST accepts the same names.
         let cast = bound(&format!("CREATE TABLE t (c AS CAST(NULL AS {sql}), d INT);"));
         let found = column(&cast).ty.to_arrow();
         assert!(found.equals_datatype(&expected.to_arrow()), "CAST to {sql}: {found} instead of {expected}");
@@ -94,11 +94,11 @@ fn what_is_no_type_is_refused_at_its_place() {
         ("DECIMAL(39, 0)", "DECIMAL(p, s) with 1 <= p <= 38"),
         ("DECIMAL(0)", "DECIMAL(p, s) with 1 <= p <= 38"),
         ("DECIMAL(5, 6)", "0 <= s <= p"),
-        ("DECIMAL(1, 2, 3)", "at most 2 whole number(s)"),
+        ("DECIMAL(1, 2, 3)", "at most 2 integer(s)"),
         ("TIMESTAMP(10)", "a precision from 0 to 9"),
         ("TIME(4)", "a precision from 0 to 3"),
         ("TIMESTAMP WITH TIME ZONE", "WITH LOCAL TIME ZONE"),
-        ("VARCHAR(x)", "at most 1 whole number(s)"),
+        ("VARCHAR(x)", "at most 1 integer(s)"),
         ("ARRAY", "ARRAY<type>"),
         ("ARRAY<>", "ARRAY<type>"),
         ("ARRAY<INT", ">"),

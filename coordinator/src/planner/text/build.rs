@@ -1,4 +1,4 @@
-//! Small pieces of syntax tree, made and recognised.
+//! Helpers that build and match small pieces of the syntax tree.
 
 use super::types;
 use datafusion_sql::sqlparser::ast::{
@@ -27,7 +27,7 @@ pub fn number(value: i64) -> Expr {
     Expr::Value(Value::Number(value.to_string(), false).with_empty_span())
 }
 
-/// A unit of time as the core functions take it: an upper-case string.
+/// A unit of time as the built-in functions take it: an upper-case string.
 pub fn unit(name: &str) -> Expr {
     string(&name.to_uppercase())
 }

@@ -1,4 +1,4 @@
-//! Errors of DataFusion and sqlparser as errors of the planner: one sentence in Flink's terms, with line and column
+//! Converts errors of DataFusion and sqlparser to planner errors: one sentence in Flink's terms, with line and column
 //! where these are known.
 
 use super::error::{PlannerError, Span, near};
@@ -12,7 +12,7 @@ fn from_span(span: &datafusion_common::Span) -> Span {
     Span { line: span.start.line, column: span.start.column, end_line: span.end.line, end_column: span.end.column }
 }
 
-/// `statement`: the start of the statement, which is reported if the error has no place.
+/// Converts a DataFusion error. `statement` is reported as the position if the error has none.
 pub fn from_datafusion(error: DataFusionError, statement: Span) -> PlannerError {
     let place = error.diagnostic().and_then(|diagnostic| diagnostic.span.as_ref().map(from_span));
     let mut planned = translate(&error);
@@ -62,7 +62,7 @@ fn translate_schema(error: &SchemaError) -> PlannerError {
     }
 }
 
-/// A call of DataFusion's library with arguments that it does not take, in Flink's names of types.
+/// Rewords DataFusion's error about wrong argument types, using Flink's type names.
 fn refused_call(text: &str) -> Option<String> {
     let (name, found) = if let Some((_, call)) = text.split_once("given name and argument types '") {
         call.split_once("'.")?.0.strip_suffix(')')?.split_once('(')?
@@ -123,7 +123,7 @@ fn sentence(text: &str) -> String {
         return format!("{} JOIN is not supported; write WHERE EXISTS or NOT EXISTS", kind.to_uppercase());
     }
     if let Some(name) = text.strip_prefix("Projections require unique expression names but the expression \"") {
-        return format!("column `{}` appears twice; an alias, as in id AS id2, tells them apart", until_quote(name));
+        return format!("column `{}` appears twice; an alias, as in id AS id2, distinguishes them", until_quote(name));
     }
     if let Some(names) = text.strip_prefix("could not parse compound identifier from [") {
         let path = names.trim_end_matches(']').replace("\", \"", ".").replace('"', "");
@@ -152,7 +152,7 @@ fn sentence(text: &str) -> String {
     }
 }
 
-/// Reads the place from sqlparser's message: `Expected: x, found: y at Line: 3, Column: 14`.
+/// Converts a sqlparser error, reading the position from its message: `Expected: x, found: y at Line: 3, Column: 14`.
 pub fn from_parser(error: ParserError, at: Span) -> PlannerError {
     let text = match error {
         ParserError::ParserError(text) | ParserError::TokenizerError(text) => text,
@@ -182,7 +182,7 @@ pub fn from_parser(error: ParserError, at: Span) -> PlannerError {
     }
 }
 
-/// The place of the first column in an expression.
+/// The SQL position of the first column in an expression.
 pub fn span_of(expr: &Expr) -> Span {
     let columns = expr.column_refs().into_iter().filter_map(|column| column.spans().first());
     let first = columns.min_by_key(|span| (span.start.line, span.start.column));

@@ -6,7 +6,7 @@ use std::fmt::{self, Display};
 
 use datafusion_common::DataFusionError;
 
-/// A place in the file, counted from 1. `UNKNOWN` is all 0.
+/// A range in the SQL file, with lines and columns counted from 1. `UNKNOWN` is all 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Span {
     pub line: u64,
@@ -35,14 +35,14 @@ impl Span {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannerError {
     pub message: String,
-    /// 0 if the place is unknown.
+    /// The line number; 0 if the position is unknown.
     pub line: u64,
     pub column: u64,
     /// The source line; empty until located.
     pub fragment: String,
     /// Characters that the caret underlines; at least 1.
     pub width: usize,
-    /// What would be accepted, as one clause.
+    /// A hint on what would be accepted, as one clause.
     pub hint: Option<String>,
 }
 
@@ -64,7 +64,7 @@ impl PlannerError {
         self
     }
 
-    /// Sets the place of an error that has none.
+    /// Sets the position if the error has none.
     pub fn or_at(mut self, span: Span) -> PlannerError {
         if self.line == 0 {
             (self.line, self.column) = (span.line, span.column);
@@ -97,7 +97,7 @@ impl PlannerError {
 
 impl std::error::Error for PlannerError {}
 
-/// The error on its way through DataFusion; `from_datafusion` takes it out again.
+/// Wraps the error so that it can pass through DataFusion; `from_datafusion` unwraps it.
 impl From<PlannerError> for DataFusionError {
     fn from(error: PlannerError) -> DataFusionError {
         DataFusionError::External(Box::new(error))
@@ -141,7 +141,7 @@ pub fn near<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String 
     format!("there are: {}{}", listed.join(", "), if known.len() > SHOWN { ", …" } else { "" })
 }
 
-/// Levenshtein's.
+/// The Levenshtein distance between two strings.
 pub fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
@@ -157,7 +157,7 @@ pub fn edit_distance(a: &str, b: &str) -> usize {
     row[b.len()]
 }
 
-/// A plan that breaks a rule: an error of the planner itself.
+/// An internal error: the planner has produced an invalid plan.
 pub fn internal(error: impl Display) -> PlannerError {
     PlannerError::new(format!("internal error of the planner: {error}"), Span::UNKNOWN)
 }

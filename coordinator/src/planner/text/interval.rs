@@ -13,7 +13,7 @@ enum Length {
     Months(i64),
 }
 
-/// A day-time literal in milliseconds, or what is wrong with it.
+/// Parses a day-time INTERVAL literal to milliseconds.
 pub fn millis(expr: &Expr) -> Result<i64, String> {
     match expr {
         Expr::UnaryOp { op: UnaryOperator::Minus, expr } => Ok(-millis(expr)?),
@@ -34,7 +34,7 @@ pub fn canonical(expr: &Expr) -> Result<Expr, String> {
     }
 }
 
-/// `amount` of a unit by its name, as TIMESTAMPADD has it.
+/// An interval of `amount` times the unit with this TIMESTAMPADD name.
 pub fn of(amount: i64, unit: &str) -> Option<Expr> {
     let per = match unit.to_uppercase().as_str() {
         "MILLISECOND" => Length::Millis(1),
@@ -128,7 +128,7 @@ fn rank(field: &DateTimeField) -> Option<usize> {
     })
 }
 
-/// `4`, `0.5`, `4.001` in milliseconds.
+/// Parses seconds such as `4`, `0.5` or `4.001` to milliseconds.
 fn seconds(text: &str) -> Option<i64> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     if fraction.len() > 9 || !fraction.bytes().all(|b| b.is_ascii_digit()) {
@@ -138,7 +138,7 @@ fn seconds(text: &str) -> Option<i64> {
     whole.parse::<i64>().ok()?.checked_mul(1_000)?.checked_add(millis)
 }
 
-/// `n milliseconds`, `n months`: what [`canonical`] makes.
+/// Parses `n milliseconds` or `n months`, the forms that [`canonical`] produces.
 fn already_canonical(text: &str, negative: bool) -> Option<Length> {
     let (amount, unit) = text.split_once(' ')?;
     let amount = amount.parse::<i64>().ok()? * if negative { -1 } else { 1 };

@@ -8,7 +8,7 @@ use datafusion_sql::sqlparser::ast;
 use datafusion_sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::ops::ControlFlow;
 
-/// Levels of a syntax tree. The parser itself bounds the brackets among them to 50.
+/// Maximum depth of a syntax tree. The parser itself limits bracket nesting to 50.
 const DEPTH_MAX: usize = 500;
 /// Limit for the parts of an expression after repeated arguments are expanded. An expression that is written with more
 /// parts is accepted.
@@ -27,11 +27,11 @@ pub fn on_deep_stack<T: Send>(plan: impl FnOnce() -> Result<T, PlannerError> + S
     })
 }
 
-/// The contents of an open bracket. `a AND b AND c` and `a + b + c` nest to the left, one level for each operator, and
-/// so do joins and unions.
+/// Operator counts inside one open bracket. `a AND b AND c` and `a + b + c` nest to the left, one level per operator,
+/// and so do joins and unions.
 #[derive(Default)]
 struct Level {
-    /// The token that closes it: `)`, `]`, `>`, or EOF for the END of a CASE.
+    /// The token that closes the bracket: `)`, `]`, `>`, or EOF for the END of a CASE.
     close: Option<Token>,
     relations: usize,
     logical: usize,
@@ -111,13 +111,12 @@ pub fn too_deep(at: Span) -> PlannerError {
 
 pub fn too_large(at: Span) -> PlannerError {
     PlannerError::new("the expression has too many parts", at).hint(
-        "accepted: fewer of COALESCE, NULLIF, BETWEEN, OVERLAPS, CASE x WHEN and NOT IN inside one another: each has its value once \
-         for each time that it looks at it",
+        "accepted: fewer of COALESCE, NULLIF, BETWEEN, OVERLAPS, CASE x WHEN and NOT IN inside one another: \
+         each repeats its value for every comparison",
     )
 }
 
-/// Refuses to repeat a value in a syntax tree so many times if it is large because values inside it are repeated
-/// already.
+/// Rejects repeating a value `times` times if it is already large, because nested repetitions grow exponentially.
 pub fn repeated(value: &ast::Expr, times: usize, at: Span) -> Result<(), PlannerError> {
     let mut parts = 0;
     let _: ControlFlow<()> = ast::visit_expressions(value, |_| {

@@ -1,4 +1,4 @@
-//! Foundations for all phases of the planner: the text of a file, places in it, errors, and SQL's types.
+//! Foundations for all phases of the planner: the SQL source, positions in it, errors, and SQL's types.
 
 pub mod build;
 pub mod diagnose;

@@ -2,7 +2,7 @@
 
 use super::error::{PlannerError, Span, near};
 
-/// A name and its place.
+/// A name and its position in the SQL.
 #[derive(Clone, Debug)]
 pub struct Name {
     pub text: String,
@@ -10,7 +10,7 @@ pub struct Name {
 }
 
 impl Name {
-    /// An error at this name: it is not there, and these are.
+    /// A "does not exist" error at this name, with a hint from the `known` names.
     pub fn unknown<'a>(&self, what: &str, known: impl IntoIterator<Item = &'a str>) -> PlannerError {
         PlannerError::new(format!("{what} `{}` does not exist", self.text), self.span).hint(near(&self.text, known))
     }

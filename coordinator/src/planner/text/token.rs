@@ -1,10 +1,10 @@
-//! Tokens of sqlparser: unquoted words, and places.
+//! Helpers for sqlparser's tokens: unquoted words and positions.
 
 use super::error::{PlannerError, Span};
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::{Span as TokenSpan, Token, TokenWithSpan};
 
-/// Takes the next token when it is this unquoted word, whatever its case.
+/// Consumes the next token if it is this unquoted word, ignoring case.
 pub fn word(parser: &mut Parser, expected: &str) -> bool {
     let is = peek_word(parser, 0, expected);
     if is {
@@ -22,7 +22,7 @@ pub fn expect_word(parser: &mut Parser, expected: &str) -> Result<(), ParserErro
     if word(parser, expected) { Ok(()) } else { unexpected(parser, expected) }
 }
 
-/// Takes the words of `phrase`, which has a blank between them, if all of them come next.
+/// Consumes the space-separated words of `phrase` if all of them are next.
 pub fn words(parser: &mut Parser, phrase: &str) -> bool {
     let is_next = phrase.split(' ').enumerate().all(|(n, word)| peek_word(parser, n, word));
     is_next && phrase.split(' ').all(|expected| word(parser, expected))

@@ -20,8 +20,8 @@ pub fn to_sql(ty: &DataType) -> SqlType {
     SqlType::Custom(Ident::new(CARRIER).into(), vec![text])
 }
 
-/// Wraps the type of a written cast, with its place. `digits`: a number of fractional digits that [`DataType`] cannot
-/// express: TIMESTAMP(0), TIME(3).
+/// Wraps the type of an explicit cast, with its position. `digits` is a number of fractional digits that [`DataType`]
+/// cannot express, as in TIMESTAMP(0) or TIME(3).
 pub fn written(ty: &DataType, digits: Option<u8>, at: Span) -> SqlType {
     let mut written = to_sql(ty);
     if let SqlType::Custom(_, args) = &mut written {
@@ -39,7 +39,7 @@ pub fn digits(ty: &SqlType) -> Option<u8> {
     args.last()?.strip_prefix(DIGITS)?.parse().ok()
 }
 
-/// The place of a written cast. None: the planner made the cast.
+/// The position of an explicit cast. None if the planner generated the cast.
 pub fn place(ty: &SqlType) -> Option<Span> {
     let SqlType::Custom(_, args) = ty else { return None };
     let at: Vec<u64> = args.iter().skip(1).filter_map(|n| n.parse().ok()).collect();
@@ -47,7 +47,7 @@ pub fn place(ty: &SqlType) -> Option<Span> {
     Some(Span { line, column, end_line, end_column })
 }
 
-/// The type of a written cast, as it would be at any other place.
+/// The type of an explicit cast without its position, for comparisons.
 pub fn without_place(ty: &SqlType) -> SqlType {
     from_sql(ty).map_or_else(|| ty.clone(), |inner| written(&inner, digits(ty), Span::UNKNOWN))
 }
@@ -60,7 +60,7 @@ pub fn from_sql(ty: &SqlType) -> Option<DataType> {
     }
 }
 
-/// DataFusion's hook: types in casts.
+/// The DataFusion hook that resolves the types in casts.
 #[derive(Debug)]
 pub struct FlinkTypes;
 
@@ -86,13 +86,13 @@ pub fn parse_type(parser: &mut Parser) -> Result<(DataType, bool), ParserError> 
     Ok((ty, nullable))
 }
 
-/// What a cast does to a value beyond changing its type.
+/// How a value is truncated or padded to fit the declared length or precision of its type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fit {
     Any,
-    /// VARCHAR(n): at most so many characters.
+    /// VARCHAR(n): at most n characters.
     Most(u64),
-    /// CHAR(n): exactly so many characters, padded with blanks.
+    /// CHAR(n): exactly n characters, padded with spaces.
     Exactly(u64),
     /// TIMESTAMP(0), TIMESTAMP(2): fewer fractional digits than the unit that stores them.
     Digits(u8),
@@ -110,7 +110,7 @@ pub fn parse_cast_type(parser: &mut Parser) -> Result<(DataType, Fit, Option<u8>
     }
 }
 
-/// A type, whether it may be NULL, and what its length does.
+/// Parses a type. Returns it, whether it is nullable, and its length constraint.
 pub fn parse_sized_type(parser: &mut Parser) -> Result<(DataType, bool, Fit), ParserError> {
     let word = |parser: &Parser, n: usize, names: &[&str]| names.iter().any(|name| peek_word(parser, n, name));
     let number = |parser: &Parser, n: usize| match &parser.peek_nth_token_ref(n).token {
@@ -253,7 +253,7 @@ fn parse_row(parser: &mut Parser) -> Result<DataType, ParserError> {
     Ok(DataType::Row(fields))
 }
 
-/// The `>` that closes a type. The pre-pass of the tokens has split every `>>`.
+/// Consumes the `>` that closes a type. The token pre-pass has split every `>>`.
 fn close(parser: &mut Parser) -> Result<(), ParserError> {
     parser.expect_token(&Token::Gt).map(|_| ())
 }
@@ -262,7 +262,7 @@ fn expect(parser: &mut Parser, token: &Token, accepted: &str) -> Result<(), Pars
     if parser.consume_token(token) { Ok(()) } else { unexpected(parser, accepted) }
 }
 
-/// `[WITHOUT | WITH LOCAL] TIME ZONE`: true for local.
+/// Parses `[WITHOUT | WITH LOCAL] TIME ZONE`; returns true for LOCAL.
 fn zone(parser: &mut Parser) -> Result<bool, ParserError> {
     let local = if word(parser, "WITHOUT") {
         false
@@ -288,7 +288,7 @@ fn precision(parser: &mut Parser, max: u64, default: u8) -> Result<Unit, ParserE
     }
 }
 
-/// `(n [, n])`, or nothing.
+/// Parses an optional `(n [, n])`.
 fn arguments(parser: &mut Parser, most: usize) -> Result<Vec<u64>, ParserError> {
     let mut numbers = Vec::new();
     if !parser.consume_token(&Token::LParen) {
@@ -299,9 +299,9 @@ fn arguments(parser: &mut Parser, most: usize) -> Result<Vec<u64>, ParserError> 
         match &token.token {
             Token::Number(text, _) if numbers.len() < most => match text.parse() {
                 Ok(number) => numbers.push(number),
-                Err(_) => return parser.expected("a whole number", token),
+                Err(_) => return parser.expected("an integer", token),
             },
-            _ => return parser.expected(&format!("at most {most} whole number(s)"), token),
+            _ => return parser.expected(&format!("at most {most} integer(s)"), token),
         }
         if !parser.consume_token(&Token::Comma) {
             break;
@@ -311,7 +311,7 @@ fn arguments(parser: &mut Parser, most: usize) -> Result<Vec<u64>, ParserError> 
     Ok(numbers)
 }
 
-/// The closed type that carries an Arrow type, or an error that names it.
+/// Converts an Arrow type to the corresponding EdgeFlow type, or fails if there is none.
 pub fn closed(arrow: &Arrow) -> Result<DataType> {
     DataType::from_arrow(arrow)
         .ok_or_else(|| DataFusionError::Plan(format!("values of type {arrow} are not supported")))

@@ -6,7 +6,7 @@
 use super::error::{PlannerError, Span};
 use std::collections::BTreeMap;
 
-/// A text after substitution.
+/// The SQL after variable substitution, with a mapping back to the original positions.
 #[derive(Debug)]
 pub struct Substituted {
     pub text: String,
@@ -29,7 +29,7 @@ struct Edit {
 const SECRET: [char; 9] = ['$', '{', 's', 'e', 'c', 'r', 'e', 't', ':'];
 const SITE: [char; 7] = ['$', '{', 's', 'i', 't', 'e', ':'];
 
-/// The syntax around the scan's position.
+/// The lexical context at the scanner's position.
 #[derive(Clone, Copy, PartialEq)]
 enum Within {
     Code,
@@ -39,7 +39,7 @@ enum Within {
     BlockComment,
 }
 
-/// Where a text has a variable.
+/// Where the SQL uses a variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Use {
     /// Only in values of the options of tables.
@@ -48,7 +48,7 @@ pub enum Use {
     Elsewhere,
 }
 
-/// The variables of a text.
+/// The variables that the SQL uses, and where.
 pub fn uses(sql: &str) -> Result<BTreeMap<String, Use>, PlannerError> {
     let mut uses = BTreeMap::new();
     scan(sql, &mut |name, code| {
@@ -59,7 +59,7 @@ pub fn uses(sql: &str) -> Result<BTreeMap<String, Use>, PlannerError> {
     Ok(uses)
 }
 
-/// Whether a statement that begins like this goes on with the value of a table's option.
+/// Whether the statement prefix `code` ends inside the value of a table option.
 fn is_table_option(code: &str) -> bool {
     let words: Vec<&str> = code.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|w| !w.is_empty()).collect();
     let is = |word: &&str, wanted: &str| word.eq_ignore_ascii_case(wanted);
@@ -80,8 +80,8 @@ pub fn substitute(sql: &str, vars: &BTreeMap<String, String>) -> Result<Substitu
     })
 }
 
-/// `value` gets a variable's name, and the statement before it without comments and without what is in quotes. Its error ends
-/// the hint for a variable that is not set.
+/// Substitutes variables by calling `value` with each name and the preceding statement text, without comments and
+/// quoted contents. An error from `value` is appended to the hint of the "not set" error.
 fn scan(sql: &str, value: &mut dyn FnMut(&str, &str) -> Result<String, String>) -> Result<Substituted, PlannerError> {
     let mut code = String::new();
     let chars: Vec<char> = sql.chars().collect();
@@ -119,7 +119,7 @@ fn scan(sql: &str, value: &mut dyn FnMut(&str, &str) -> Result<String, String>) 
         within = match (within, c, next) {
             (Within::Code, '-', Some('-')) => Within::LineComment,
             (Within::Code, '/', Some('*')) => {
-                // The star does not close what it opens: `/*/` is still open.
+                // Consume the star too, so that `/*/` does not close the comment.
                 text.push('/');
                 written += 1;
                 i += 1;
@@ -163,7 +163,7 @@ fn scan(sql: &str, value: &mut dyn FnMut(&str, &str) -> Result<String, String>) 
 }
 
 impl Substituted {
-    /// The place in the original of a place in the text, both counted from 1.
+    /// Maps a position in the substituted SQL to the original file, both counted from 1.
     pub fn original(&self, line: u64, column: u64) -> (u64, u64) {
         if self.edits.is_empty() || line == 0 {
             return (line, column);
@@ -173,7 +173,7 @@ impl Substituted {
         let before = self.edits.iter().rev().find(|edit| edit.at <= offset);
         let original = match before {
             None => offset,
-            // Inside a value: the `${` that it replaced.
+            // A position inside a substituted value maps to the `${` that it replaced.
             Some(edit) if offset < edit.at + edit.len => edit.from,
             Some(edit) => offset - (edit.at + edit.len) + edit.from + edit.from_len,
         };
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_of_table_options_are_told_from_all_others() {
+    fn variables_of_table_options_are_distinguished_from_others() {
         let sql = "SET 'a' = '${setting}'; -- ${comment}\n\
                    create temporary table t (a AS 'x' = '${column}', b TIMESTAMP WITH LOCAL TIME ZONE) /* c */ with \
                    ('path' = 'it''s ${dir}/${file}', '${key}' = 'x;', 'n' =\n'${both}', 'bare' = ${bare}) \

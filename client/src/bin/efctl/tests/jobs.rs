@@ -118,7 +118,7 @@ async fn ctrl_c_leaves_job_running_and_shows_how_to_stop_it() {
     efctl.interrupt.notify_one();
     let exit = efctl.run(&fake.url, &["submit", &path, "-D", "in=/data", "--wait"]).await;
     assert_eq!(exit, Exit::Interrupted);
-    assert_has(&efctl.err.text(), &["job pumps-1 goes on", "efctl stop pumps-1", "efctl cancel pumps-1"]);
+    assert_has(&efctl.err.text(), &["job pumps-1 keeps running", "efctl stop pumps-1", "efctl cancel pumps-1"]);
 }
 
 #[tokio::test]
@@ -182,14 +182,14 @@ async fn state_loss_is_reported_and_confirmed_on_a_terminal() {
     let changed = || fake.world().asked("submit").iter().filter(|asked| asked.contains("dry_run: false")).count();
     let (exit, _, err) = submit(Some("no\n"), &["--detach"]).await;
     assert_eq!((exit, changed()), (Exit::Failed("nothing has changed".into()), 0));
-    assert_has(&err, &[lost, "Go on? [y/N]"]);
+    assert_has(&err, &[lost, "Continue? [y/N]"]);
     let goes: [(_, &[&str]); 3] =
         [(Some("y\n"), &["--detach"]), (Some(""), &["--detach", "--yes"]), (None, &["--detach"])];
     for (number, (types, more)) in (1..).zip(goes) {
         let (exit, _, err) = submit(types, more).await;
         assert_eq!((exit, changed()), (Exit::Done, number), "{types:?} {more:?}");
         assert_eq!(err.matches(lost).count(), 1, "{err}");
-        assert_eq!(err.contains("Go on?"), types == Some("y\n"), "{err}");
+        assert_eq!(err.contains("Continue?"), types == Some("y\n"), "{err}");
     }
 }
 
@@ -223,7 +223,7 @@ async fn replace_waits_until_revision_runs_or_rolls_back() {
         world.replacement_states.extend([("", ""), ("STARTING", ""), ("GIVEN_UP", "Sink(out_): disk full")]);
     });
     let message = run(&["--wait=1min"]).await.failed(1);
-    assert_eq!(message, "job pumps-1 (pumps) does not run revision 2: Sink(out_): disk full; revision 1 goes on");
+    assert_eq!(message, "job pumps-1 (pumps) does not run revision 2: Sink(out_): disk full; revision 1 keeps running");
     fake.change(|world| {
         world.jobs.clear();
         small(world);
@@ -420,7 +420,7 @@ job pumps-1: 6 subtasks would restart, 2 go on (dry run)
     assert_has(fake.world().asked("rescale_job")[0], &["parallelism: Some(4)", "\"Sink\": 1"]);
     fake.change(|world| world.states.extend(["RESTARTING", "RUNNING"]));
     let out = efctl(&fake, &["rescale", "pumps", "-p", "4", "--wait"]).await.done();
-    assert!(out.ends_with("2 go on\njob pumps-1 (pumps) rescaled\n"), "{out}");
+    assert!(out.ends_with("2 keep running\njob pumps-1 (pumps) rescaled\n"), "{out}");
     fake.change(|world| world.states.extend(["RESTARTING", "FAILED"]));
     let message = efctl(&fake, &["rescale", "pumps", "-p", "4", "--wait"]).await.failed(1);
     assert_eq!(message, "job pumps-1 (pumps) failed");

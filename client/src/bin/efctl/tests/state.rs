@@ -97,7 +97,7 @@ async fn savepoint_continues_after_timeout_or_interrupt() {
     let efctl = Efctl::new();
     efctl.interrupt.notify_one();
     assert_eq!(efctl.run(&fake.url, &["savepoint", "create", "pumps", "--wait"]).await, Exit::Interrupted);
-    assert_has(&efctl.err.text(), &["savepoint sp-2 goes on"]);
+    assert_has(&efctl.err.text(), &["savepoint sp-2 continues"]);
 }
 
 #[tokio::test]

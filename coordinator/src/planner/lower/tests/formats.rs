@@ -60,8 +60,11 @@ fn row_kind_becomes_a_column_and_back() {
     assert!(group.retracting);
     for (sql, expected) in [
         (format!("{log} SELECT * FROM FROM_CHANGELOG(input => TABLE log);"), "column `op` does not exist"),
-        (format!("{log} SELECT * FROM FROM_CHANGELOG(input => TABLE log, op => DESCRIPTOR(v));"), "`v` is no STRING"),
-        (format!("{log} SELECT * {};", from.replace("'DELETE'", "'GONE'")), "'GONE' is no operation"),
+        (
+            format!("{log} SELECT * FROM FROM_CHANGELOG(input => TABLE log, op => DESCRIPTOR(v));"),
+            "`v` is not a STRING",
+        ),
+        (format!("{log} SELECT * {};", from.replace("'DELETE'", "'GONE'")), "'GONE' is not an operation"),
         (format!("{CDC} SELECT * FROM TO_CHANGELOG(input => TABLE cdc, op => DESCRIPTOR(id));"), "column `id` already"),
         (format!("{CDC} SELECT * FROM TO_CHANGELOG(input => TABLE cdc PARTITION BY id);"), "PARTITION BY in TO_"),
     ] {

@@ -189,7 +189,7 @@ fn in_a_job_that_is_not_divided_only_a_table_of_a_higher_tier_counts() {
 fn residency_of_missing_column_is_refused() {
     for (columns, message) in [
         ("'plate, sped'", "column `sped` does not exist"),
-        ("'ts'", "column `ts` makes the WATERMARK"),
+        ("'ts'", "column `ts` is used by the WATERMARK"),
         ("'plate,,speed'", "names of columns like"),
         ("'plate', 'residency.min-rows' = '1'", "at least 2"),
     ] {

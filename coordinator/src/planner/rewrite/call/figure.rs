@@ -1,4 +1,4 @@
-//! Calls of the figures from readings: their options, by position or by name, and their units.
+//! Rewrites calls of time-series aggregates: their positional or named options, and their units.
 
 use crate::planner::functions::figure::FIGURE;
 use crate::planner::text::build::{binary, call, cast, nested, number, string};
@@ -12,7 +12,7 @@ use datafusion_sql::sqlparser::tokenizer::Span as TokenSpan;
 use ef_proto::plan::{Figure, Measure};
 use ef_proto::schema::DataType;
 
-/// The names of the parameters, and how a call looks.
+/// The parameter names and the usage string of a function.
 fn parameters(measure: Measure) -> (&'static [&'static str], &'static str) {
     match measure {
         Measure::Increase | Measure::Rate => {
@@ -27,7 +27,7 @@ fn parameters(measure: Measure) -> (&'static [&'static str], &'static str) {
     }
 }
 
-/// The call as one of [`FIGURE`]. Its arguments are rewritten already.
+/// Rewrites the call to a call of [`FIGURE`]. Its arguments are already rewritten.
 pub fn rewritten(measure: Measure, function: &Function, at: TokenSpan) -> Result<Expr, PlannerError> {
     let (name, (names, usage)) = (measure.sql(), parameters(measure));
     let wrong =
@@ -56,12 +56,12 @@ pub fn rewritten(measure: Measure, function: &Function, at: TokenSpan) -> Result
     let amount = |name: &str| {
         let read = |value| literal(value).filter(|amount| amount.is_finite() && *amount > 0.0);
         option(name)
-            .map(|value| read(value).ok_or_else(|| wrong(format!("{name} is no literal number above 0"))))
+            .map(|value| read(value).ok_or_else(|| wrong(format!("{name} is not a literal number above 0"))))
             .transpose()
     };
     let length = |name: &str| {
         let read = |value| interval::millis(value).ok().filter(|millis| *millis > 0);
-        let refused = || wrong(format!("{name} is no INTERVAL of days or less, above 0"));
+        let refused = || wrong(format!("{name} is not a positive INTERVAL of days or smaller units"));
         option(name).map(|value| read(value).ok_or_else(refused)).transpose()
     };
     let (Some(value), Some(time)) = (given[0], given[1]) else {

@@ -1,5 +1,5 @@
-//! Calls and literals under Flink's names and with Flink's types, from the leaves up: the arguments of a call are
-//! rewritten before the call itself.
+//! Rewrites calls and literals with Flink's names and types, bottom-up: the arguments of a call are rewritten before
+//! the call itself.
 
 pub mod compose;
 pub mod figure;
@@ -28,10 +28,10 @@ use ef_proto::function::module::Form;
 use ef_proto::plan::Measure;
 use ef_proto::schema::{DataType, Unit};
 
-/// The least INT without its sign: as a positive literal it does not fit into INT.
+/// The magnitude of the smallest INT, which as a positive literal does not fit into INT.
 const INT_MIN: i64 = 2_147_483_648;
 
-/// The replacement of an expression whose children are done.
+/// Rewrites an expression whose children have already been rewritten.
 pub fn after(expr: &mut Expr, own: &Functions) -> Result<(), PlannerError> {
     let at = expr.span();
     let named = |name: &str| Ident::with_span(at, name);
@@ -78,7 +78,8 @@ pub fn after(expr: &mut Expr, own: &Functions) -> Result<(), PlannerError> {
             let place = types::place(data_type).unwrap_or(span(at));
             opaque::call(&Opaque::CastDigits { to, safe, digits }, vec![time.as_ref().clone()], place)
         }
-        // The items of an array literal would see no column of the query around it, and UNNEST(ARRAY[t.a, t.b]) none at all.
+        // Use a function call: DataFusion plans array literals without the outer query's columns, which breaks
+        // `UNNEST(ARRAY[t.a, t.b])`.
         Expr::Array(array) => core(Builtin::MakeArray, array.elem.clone()),
         Expr::Extract { field, expr: time, .. } => {
             core(Builtin::Extract, vec![unit(&field.to_string()), time.as_ref().clone()])
@@ -100,7 +101,7 @@ pub fn after(expr: &mut Expr, own: &Functions) -> Result<(), PlannerError> {
             }
             _ => return Err(PlannerError::new("OVERLAPS without two periods", span(at)).hint(PERIODS)),
         },
-        // Rows are equal if their values are: also as the keys of a join, where DataFusion finds NULL equal to NULL in a row.
+        // Compare rows field by field, also as join keys, because DataFusion treats NULLs inside a row as equal.
         Expr::BinaryOp { left, op: BinaryOperator::Eq, right }
             if let (Expr::Tuple(one), Expr::Tuple(other)) = (left.as_ref(), right.as_ref())
                 && one.len() == other.len()
@@ -116,7 +117,7 @@ pub fn after(expr: &mut Expr, own: &Functions) -> Result<(), PlannerError> {
         Expr::Position { expr: needle, r#in } => {
             call(named("strpos"), vec![r#in.as_ref().clone(), needle.as_ref().clone()])
         }
-        // DataFusion makes one list of two, and takes a NULL for a value that is in neither.
+        // Expand the second NOT IN: DataFusion would merge the two lists, and treat NULL as a value that is in neither.
         Expr::BinaryOp { left, op: BinaryOperator::Or, right } if excluded(left).is_some() => match excluded(right) {
             Some((value, list)) => {
                 limits::repeated(value, list.len(), span(at))?;
@@ -158,7 +159,7 @@ fn excluded(expr: &Expr) -> Option<(&Expr, &[Expr])> {
     }
 }
 
-/// Sorts NULL as the least value, as in Flink, unless the text says otherwise.
+/// Sorts NULL as the smallest value, as in Flink, unless the SQL has NULLS FIRST or NULLS LAST.
 pub fn nulls_are_least(by: &mut OrderByExpr) {
     by.options.nulls_first.get_or_insert(by.options.asc != Some(false));
 }
@@ -219,7 +220,7 @@ fn rounded(
     }
 }
 
-/// `LISTAGG(x, ';')`: joins the strings of ARRAY_AGG, without NULLs.
+/// Rewrites `LISTAGG(x, ';')` to a string join over ARRAY_AGG, skipping NULLs.
 fn list_agg(function: &Function, args: &[Expr], at: TokenSpan) -> Result<Expr, PlannerError> {
     let (value, delimiter) = match args {
         [value] => (value, string(",")),
@@ -273,7 +274,7 @@ fn ranked(function: &Function, name: &str, at: TokenSpan) -> Result<Expr, Planne
     if name == "DENSE_RANK" {
         return Ok(count(FunctionArgExpr::Expr(by.expr.clone()), true, None));
     }
-    // RANGE is GROUPS here: see `bounded`.
+    // A RANGE frame is encoded as GROUPS here: see `bounded`.
     let start_bound = WindowFrameBound::Preceding(Some(Box::new(number(0))));
     let own = WindowFrame { units: WindowFrameUnits::Groups, start_bound, end_bound: None };
     let before = binary(
@@ -288,7 +289,7 @@ fn is_text(expr: &Expr) -> bool {
     matches!(expr, Expr::Value(ValueWithSpan { value: Value::SingleQuotedString(_), .. }))
 }
 
-/// The hexadecimal digits of a text's hash.
+/// Builds the expression for a string's hash in hexadecimal.
 fn digest(at: TokenSpan, hash: &str, text: &Expr) -> Expr {
     let bytes = call(Ident::with_span(at, hash), vec![text.clone()]);
     call(Ident::with_span(at, "encode"), vec![bytes, string("hex")])
@@ -360,8 +361,8 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &Functions) -> Res
         return Err(unsupported(format!("DISTINCT in the scalar function {name}"), at, ""));
     }
     if function.filter.is_some() {
-        return Err(PlannerError::new(format!("FILTER behind the scalar function {name}"), span(at))
-            .hint("accepted: FILTER (WHERE …) behind an aggregate"));
+        return Err(PlannerError::new(format!("FILTER after the scalar function {name}"), span(at))
+            .hint("accepted: FILTER (WHERE …) after an aggregate"));
     }
     let Some(args) = args else {
         return Err(PlannerError::new(format!("unexpected argument of {name}"), span(at)).hint("accepted: expressions"));
@@ -377,7 +378,7 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &Functions) -> Res
             else_result: Some(Box::new(no.clone())),
         }),
         ("IF", _) => return wrong("IF(condition, value, value)"),
-        // The other forms take numbers.
+        // Only the form that parses a string is rewritten; the others take numbers.
         ("TO_TIMESTAMP_LTZ", [text, pattern, zone @ ..]) if zone.len() < 2 && is_text(pattern) => {
             let zone = zone.first().cloned().unwrap_or_else(|| string("UTC"));
             let wall = call(named(Builtin::ToTimestamp.name()), vec![text.clone(), pattern.clone()]);
@@ -416,7 +417,7 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &Functions) -> Res
             Some(nested(binary(time, plus, &step)))
         }
         ("TIMESTAMPADD", _) => return wrong("TIMESTAMPADD(SECOND, 10, time)"),
-        // The number of digits as a bare literal: it makes the type of a rounded decimal.
+        // Pass the number of digits as a bare literal, because it determines the type of a rounded decimal.
         ("ROUND" | "TRUNCATE", [x, digits]) => {
             let builtin = if name == "ROUND" { Builtin::Round } else { Builtin::Truncate };
             core(builtin, vec![x.clone(), literal_number(digits).map_or_else(|| digits.clone(), number)])
@@ -475,7 +476,7 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &Functions) -> Res
     })
 }
 
-/// The `+` of a TIMESTAMPADD of hours or less in the syntax tree.
+/// The custom operator that represents the `+` of a TIMESTAMPADD with hours or smaller units.
 pub const ADD_TIME: &str = "TIMESTAMPADD";
 
 /// The aggregate `name` of the value, with the FILTER, DISTINCT and OVER of `function`.

@@ -1,4 +1,5 @@
-//! Rows that are only inserted go where no updates can: first rows by time, and those of a LIMIT. Scalar subqueries become joins.
+//! Tests that insert-only results (deduplication by time, LIMIT) are accepted where updates are not, and that scalar
+//! subqueries become joins.
 
 use crate::planner::tests::{TABLES, kinds, planned, refused, try_plan};
 use ef_proto::connector::SinkConnector;
@@ -39,11 +40,11 @@ fn first_rows_and_those_of_a_limit_go_into_every_table() {
             assert!(matches!(found.as_slice(), [OperatorKind::Sink(sink)] if !sink.changelog), "{sql}");
         }
     }
-    // What takes updates gets them marked, as before.
+    // Sinks that accept updates still get the row kind.
     let print = format!("{TABLES}{FIRST}INSERT INTO o SELECT k, CAST(n AS BIGINT) FROM f;");
     let plan = planned(&print, 2);
     assert!(matches!(kinds(&plan, "Sink").as_slice(), [OperatorKind::Sink(sink)] if sink.changelog));
-    // A key that another row may have, too: rows that are only inserted overwrite one another in the order in which they come.
+    // The key need not be unique: insert-only rows overwrite each other in arrival order.
     let by_number = "CREATE TABLE numbers (n INT, k STRING, PRIMARY KEY (n) NOT ENFORCED)
         WITH ('connector' = 'redis', 'url' = 'redis://localhost', 'mode' = 'hash');";
     let plan = planned(&format!("{TABLES}{FIRST}{by_number} INSERT INTO numbers SELECT n, k FROM f;"), 2);
@@ -174,7 +175,7 @@ fn the_first_rows_may_be_left_out() {
 }
 
 #[test]
-fn places_can_be_kept_by_name() {
+fn top_n_can_be_upserted_without_row_number() {
     let places = "CREATE TABLE places (k STRING, n INT, place BIGINT, PRIMARY KEY (k, n) NOT ENFORCED)
         WITH ('connector' = 'redis', 'url' = 'redis://localhost', 'mode' = 'hash');
         CREATE VIEW placed AS SELECT k, n, r FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC) AS r FROM s) WHERE r <= 3;";
@@ -185,7 +186,7 @@ fn places_can_be_kept_by_name() {
         (last.keys.as_slice(), last.limit, last.retracting, last.time),
         (&[0, 1][..], 1, true, Some(Time::Processing))
     );
-    // The key has to tell the other columns of the PARTITION BY apart.
+    // The primary key must distinguish the other columns of the PARTITION BY.
     let by_number = places.replace("PRIMARY KEY (k, n)", "PRIMARY KEY (n)");
     let error = refused(&format!("{TABLES}{by_number} INSERT INTO places SELECT k, n, r FROM placed;")).to_string();
     assert!(error.contains("the query updates rows by k, "), "{error}");

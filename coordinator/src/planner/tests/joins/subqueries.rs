@@ -1,4 +1,4 @@
-//! Subqueries, and common columns: what becomes of them. Their rows are compared with Flink's in the recorded queries.
+//! Tests the plans of subqueries and of USING columns. Their results are compared with Flink's in the recorded queries.
 
 use crate::planner::tests::{TABLES, kinds, planned, refused};
 use ef_proto::plan::{JoinKind, OperatorKind};
@@ -57,7 +57,7 @@ fn a_subquery_that_stands_alone_stays_a_semi_join() {
 }
 
 #[test]
-fn nulls_are_equal_where_the_condition_says_so_and_nowhere_else() {
+fn nulls_match_only_with_is_not_distinct_from() {
     let found = |sql: &str| {
         let plan = planned(&format!("{TABLES}{V}{sql}"), 1);
         let join = |operator: &OperatorKind| match operator {
