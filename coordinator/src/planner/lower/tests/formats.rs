@@ -136,7 +136,7 @@ fn positional_columns_are_not_pruned() {
     let raw = "CREATE TABLE s (line STRING, n AS CHAR_LENGTH(line)) WITH ('connector' = 'filesystem', 'path' = 's', 'format' = 'raw'); SELECT n FROM s;";
     assert!(matches!(source(&planned(raw, 1)).format, Some(Format::Raw(_))));
     let error = refused(&raw.replace("line STRING, n AS CHAR_LENGTH(line)", "n INT")).to_string();
-    assert!(error.contains("'raw' in files is a line a value"), "{error}");
+    assert!(error.contains("'raw' in files has one value per line"), "{error}");
 }
 
 /// An inspector that knows one descriptor file.
