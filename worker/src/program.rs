@@ -1,5 +1,5 @@
-//! `ef-worker`: runs the tasks that a coordinator places on this machine. The flags are checked here and the parts put
-//! together; when the coordinator has taken the worker, one line on standard output says so.
+//! The `ef-worker` command, which runs the tasks that a coordinator places on this machine. It validates the flags and
+//! assembles the worker, and prints one line to standard output when the coordinator has accepted it.
 
 use crate::agent::identity::Files;
 use crate::agent::{Coordinator, Given, Host, Logs, Ready, check_id, nonce};
@@ -22,47 +22,48 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::prelude::*;
 
-/// What is still under way when the worker has said goodbye.
+/// How long in-flight background work may continue after the worker has disconnected.
 const LEAVE: Duration = Duration::from_millis(200);
 
 #[derive(Parser)]
 #[command(name = "ef-worker", version, about = "EdgeFlow's worker: runs the tasks that a coordinator places on it")]
 struct Args {
-    /// Where the coordinator listens: HOST, HOST:PORT (default: 7070) or a URL; needed at the first start
+    /// Coordinator address: HOST, HOST:PORT (default port: 7070) or a URL; required at the first start
     #[arg(value_name = "COORDINATOR", value_delimiter = ',', conflicts_with = "coordinator")]
     at: Vec<String>,
-    /// The same; several, for a coordinator of several processes, are tried in turn
+    /// Coordinator address, as an option; several addresses of a replicated coordinator are tried in turn
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     coordinator: Vec<String>,
-    /// Joins the cluster with this token, or the one in this file; `efctl token create --role worker` prints it
+    /// Join the cluster with this token, or with the token in this file; `efctl token create --role worker` prints one
     #[arg(long, value_name = "TOKEN|FILE")]
     join: Option<String>,
-    /// This worker's certificate from outside, in PEM; read again when it changes
+    /// Externally issued certificate for this worker, in PEM; reloaded when it changes
     #[arg(long, value_name = "FILE", requires = "tls_key", requires = "tls_ca", conflicts_with = "join")]
     tls_cert: Option<PathBuf>,
-    /// Its key
+    /// Private key of the certificate
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// The roots by which coordinator and workers are known
+    /// Root certificates that authenticate the coordinator and other workers
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_ca: Option<PathBuf>,
-    /// For this worker alone: its id, its certificate, the highest term it has seen, live state. Created if need be
+    /// Directory private to this worker, for its id, certificate, highest term and live state. Created if missing
     /// (default: /var/lib/edgeflow/worker for root, else ~/.local/state/edgeflow/worker)
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Its name in the cluster (default: the host's when it joins, else made at the first start; kept in the data directory)
+    /// Worker name in the cluster, stored in the data directory (default: the host name when joining with a token, else
+    /// generated at the first start)
     #[arg(long, value_name = "NAME", value_parser = id)]
     id: Option<String>,
-    /// device, gateway, regional or cloud (default: the token's, else cloud)
+    /// Tier of this worker: device, gateway, regional or cloud (default: the token's, else cloud)
     #[arg(long, value_name = "TIER", value_parser = config::tier)]
     tier: Option<Tier>,
-    /// Which of the places of its tier it is in (default: the token's)
+    /// Site of this worker within its tier (default: the token's)
     #[arg(long, value_name = "SITE")]
     site: Option<String>,
-    /// For site selectors, and for ${site:KEY} in options of tables; may be given several times
+    /// Label for site selectors and for ${site:KEY} in table options; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = config::label)]
     label: Vec<(String, String)>,
-    /// A file with more of them, one a line; EDGEFLOW_LABELS may have some, too, separated by `;`
+    /// File with more labels, one per line; EDGEFLOW_LABELS can also set labels, separated by `;`
     #[arg(long, value_name = "FILE")]
     label_file: Option<PathBuf>,
     /// How many subtasks of a job may run here (default: the number of cores)
@@ -71,14 +72,15 @@ struct Args {
     /// Memory for state: 512MiB, or 60% of the machine's (default: half of it, 4 GiB at most)
     #[arg(long, value_name = "SIZE|SHARE")]
     memory: Option<String>,
-    /// Where it listens for rows from other workers; port 0: any that is free (default: where the coordinator is reached
-    /// from, and 127.0.0.1 without TLS)
+    /// Listen address for rows from other workers; port 0 picks a free port (default: the local address on the route to
+    /// the coordinator, or 127.0.0.1 without TLS)
     #[arg(long, value_name = "ADDRESS:PORT")]
     data_listen: Option<SocketAddr>,
-    /// Where other workers reach it, if not at the address it listens at
+    /// Address that other workers connect to, if it differs from the listen address
     #[arg(long, value_name = "HOST:PORT")]
     data_address: Option<String>,
-    /// Where connectors find secrets, one a file (default: EDGEFLOW_SECRETS_DIR); then in variables EDGEFLOW_SECRET_<NAME>
+    /// Directory of connector secrets, one per file (default: EDGEFLOW_SECRETS_DIR); the fallback is the variables
+    /// `EDGEFLOW_SECRET_<NAME>`
     #[arg(long, value_name = "DIR")]
     secrets_dir: Option<PathBuf>,
     /// Allow connections to other machines without encryption
@@ -92,7 +94,7 @@ struct Args {
     /// For the project's own tests: publish before the checkpoint has completed
     #[arg(long, hide = true)]
     test_commit_before_completion: bool,
-    /// For the project's own tests: sources do not go back to their checkpoint
+    /// For the project's own tests: sources do not rewind to their checkpoint
     #[arg(long, hide = true)]
     test_skip_replay: bool,
     #[arg(long, hide = true)]
@@ -104,7 +106,7 @@ struct Args {
     test_kafka_blind_retry: bool,
     #[arg(long, hide = true)]
     test_kafka_no_fence: bool,
-    /// For the project's own tests: nobody learns of every fifth commit that it has succeeded
+    /// For the project's own tests: drop the success response of every fifth commit
     #[arg(long, hide = true)]
     test_kafka_lose_answers: bool,
 }
@@ -124,19 +126,19 @@ pub fn main() -> ExitCode {
     tracing_subscriber::registry().with(log.layer("info")).with(logs.clone().with_filter(LevelFilter::INFO)).init();
     match ef_store::raise_descriptors() {
         Ok(most) => tracing::info!("{most} files and connections may be open at a time"),
-        Err(error) => tracing::warn!(%error, "the limit of open files stays as it is"),
+        Err(error) => tracing::warn!(%error, "cannot raise the limit of open files"),
     }
     match run(args, clock, logs) {
         Ok(0) => ExitCode::SUCCESS,
         Ok(left) => {
-            tracing::warn!("the tasks of {left} deployments have not left; they end with the process");
-            // Not by `exit`, whose handlers would take away what those tasks' threads still use.
+            tracing::warn!("the tasks of {left} deployments have not stopped; they end with the process");
+            // Avoid `exit`, whose handlers would free resources that those tasks' threads still use.
             // SAFETY: ends the process; standard output is flushed line by line.
             unsafe { libc::_exit(0) }
         }
         Err(error) => {
             log.fatal(&error);
-            // As clap does for flags that it refuses itself.
+            // Exit with 2 for invalid flags, as clap does.
             ExitCode::from(if error.code == Code::Invalid { 2 } else { 1 })
         }
     }
@@ -153,7 +155,7 @@ fn run(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<usize> {
         .build()
         .unavailable(|| "cannot start the runtime".into())?;
     let left = runtime.block_on(async {
-        // First of all: a signal that comes while the worker starts is heard too.
+        // Install the handlers first, so that a signal during startup is handled too.
         let mut shutdown = std::pin::pin!(shutdown()?);
         let files = match (args.tls_cert, args.tls_key, args.tls_ca) {
             (Some(certificate), Some(key), Some(roots)) => Some(Files { certificate, key, roots }),
@@ -188,7 +190,7 @@ fn run(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<usize> {
             deployments: Vec::new(),
         };
         let line = format!("ready worker={worker} data={}", identity.data_address);
-        tracing::info!(worker = %worker, slots = identity.slots, memory_bytes, "dialling {}", urls.join(", "));
+        tracing::info!(worker = %worker, slots = identity.slots, memory_bytes, "connecting to {}", urls.join(", "));
         let bugs = Bugs {
             commit_early: args.test_commit_before_completion,
             skip_replay: args.test_skip_replay.then(Positions::default),
@@ -228,12 +230,12 @@ fn run(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<usize> {
         };
         host.run(&mut || say(&line), shutdown).await
     })?;
-    // Uploads and downloads that nobody waits for any more.
+    // Do not wait long for abandoned uploads and downloads.
     runtime.shutdown_timeout(LEAVE);
     Ok(left)
 }
 
-/// The parent process may have closed the pipe; the worker works on.
+/// Prints a line to standard output, ignoring errors: the parent process may have closed the pipe.
 fn say(line: &str) {
     let mut out = std::io::stdout();
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
@@ -243,7 +245,7 @@ fn say(line: &str) {
 fn shutdown() -> Result<impl Future<Output = ()> + Send> {
     let handler = |kind| signal(kind).unavailable(|| "cannot handle signals".into());
     let (mut terminate, mut interrupt) = (handler(SignalKind::terminate())?, handler(SignalKind::interrupt())?);
-    // With a handler a file that may grow no further is an error of the write, and not the end of the process.
+    // With a SIGXFSZ handler, exceeding the file size limit fails the write instead of killing the process.
     drop(handler(SignalKind::from_raw(libc::SIGXFSZ))?);
     Ok(async move {
         tokio::select! {
@@ -260,7 +262,7 @@ mod tests {
     use clap::CommandFactory;
 
     #[test]
-    fn flags_are_what_the_help_says() {
+    fn flags_match_the_help() {
         Args::command().debug_assert();
         let args = Args::try_parse_from([
             "ef-worker",

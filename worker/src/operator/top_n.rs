@@ -1,12 +1,12 @@
-//! The first rows of each key by an order, as `ROW_NUMBER() … WHERE n <= 3` asks for them: a changelog. Of each input batch
-//! only what is different after it leaves.
+//! Top-N: the first rows of each key in a sort order, as in `ROW_NUMBER() … WHERE n <= 3`. The output is a changelog
+//! with the net changes after each input batch.
 //!
-//! Of rows with equal places the one that came first is first, but for the newest row of each key by time: there the one that
-//! came last is.
+//! Ties go to the row that arrived first, except when selecting each key's newest row by time, where the last arrival wins.
 //!
-//! Rows that are only inserted are forgotten when others push them out; those of a changelog are all kept, because any may come
-//! first again, unless its events may come more than once: then a key has one row, the last. State: key group u16 BE, the key's
-//! bytes → last update i64, then for each row the length of its order u32, its own u32, both in Arrow's row format.
+//! With append-only input, rows that drop out of the top N are discarded. With a changelog all rows are retained,
+//! because any may re-enter the top N; but if its events may be duplicated, a key keeps only its last row. Store key:
+//! key group (u16 BE), the key's bytes. Value: last update (i64), then for each row the lengths of its sort key and its
+//! data (u32 each), and both in Arrow's row format.
 
 use super::batches::take_retractions;
 use super::row_format::RowFormat;
@@ -24,10 +24,10 @@ use foldhash::fast::RandomState;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// Bytes that a row takes beside its own.
+/// The estimated memory per row in addition to its data.
 const OVERHEAD: usize = 56;
 
-/// Its place in the order, and behind that the row.
+/// A Top-N row: its encoded sort key followed by its encoded data.
 struct Entry {
     bytes: Box<[u8]>,
     order: u32,
@@ -43,7 +43,7 @@ impl Entry {
     }
 }
 
-/// The rows of each key, in order; equal ones as they came.
+/// Each key's rows in sort order; rows that compare equal are in arrival order.
 #[derive(Default)]
 struct Ranked {
     rows: Vec<Vec<Arc<Entry>>>,
@@ -126,13 +126,13 @@ impl TopN {
         })
     }
 
-    /// The rows that are first now.
+    /// The key's current top N rows.
     fn first(&self, slot: u32) -> &[Arc<Entry>] {
         let rows = &self.state.values.rows[slot as usize];
         &rows[..rows.len().min(self.limit)]
     }
 
-    /// What has changed among the first rows of a key.
+    /// Appends the changes between a key's previous and current top N rows.
     fn compare(&self, before: &[Arc<Entry>], after: &[Arc<Entry>], changes: &mut Vec<Change>) {
         let mut change = |kind, entry: &Arc<Entry>, at: usize| {
             changes.push(Change { kind, entry: entry.clone(), number: at as i64 + 1 });
@@ -156,7 +156,7 @@ impl TopN {
         let mut gone = before.iter().filter(|old| lacks(after, old));
         for new in after.iter().filter(|new| lacks(before, new)) {
             match gone.next() {
-                // A row that came twice. Behind a time to live it has to keep alive what is made of it.
+                // A duplicate row is suppressed, unless there is a TTL: then it must refresh downstream state.
                 Some(old) if old.row() == new.row() && self.plan.ttl_ms.is_none() => {}
                 Some(old) => {
                     change(RowKind::UpdateBefore, old, 0);
@@ -168,17 +168,17 @@ impl TopN {
         gone.for_each(|old| change(RowKind::Delete, old, 0));
     }
 
-    /// Where a new row goes.
+    /// The index at which to insert a new row.
     fn place(&self, held: &[Arc<Entry>], order: &[u8]) -> usize {
         match self.plan.time {
             None => held.partition_point(|entry| entry.order() <= order),
             Some(Time::Event { .. }) => held.partition_point(|entry| entry.order() < order),
-            // The clock that the rows carry may have been set back.
+            // Always insert first: the rows' processing times may have jumped back.
             Some(Time::Processing) => 0,
         }
     }
 
-    /// The place of this row; of equal ones the first to go is the one that is first.
+    /// The index of the row to retract; among equal rows, the first.
     fn find(&self, held: &[Arc<Entry>], order: &[u8], row: &[u8]) -> Option<usize> {
         if self.plan.replaces {
             return (!held.is_empty()).then_some(0);
@@ -224,7 +224,7 @@ impl Operator for TopN {
         let by: Vec<ArrayRef> = self.plan.order.iter().map(|order| batch.column(order.column).clone()).collect();
         let orders = self.orders.encode(&by, "encoding an order")?;
         let rows = self.rows.encode(batch.columns(), "encoding rows")?;
-        // Keys whose rows have changed, with what was first before.
+        // The keys whose rows changed, each with its previous top N.
         let mut touched: Vec<(u32, Vec<Arc<Entry>>)> = Vec::new();
         let mut known: HashSet<u32, RandomState> = HashSet::default();
         for (at, slot) in slots.into_iter().enumerate() {
@@ -238,7 +238,7 @@ impl Operator for TopN {
                 }
                 false if !self.plan.retracting && place >= self.limit => continue,
                 false => None,
-                // What has expired is not there.
+                // The retracted row may be missing because it has expired.
                 true => match self.find(held, order, row) {
                     Some(found) => Some(found),
                     None => continue,

@@ -1,4 +1,4 @@
-//! UNNEST: each row once for each item of an array, or for each entry of a map. Stateless.
+//! UNNEST: emits each row once per array element or map entry. Stateless.
 
 use super::batches::pick;
 use super::{Operator, Scope};
@@ -12,7 +12,7 @@ use ef_proto::plan;
 use ef_proto::schema::{DataType, Schema};
 use std::sync::Arc;
 
-/// Rows of a batch that leaves: one row may have any number of items.
+/// The maximum number of rows per output batch, since one input row may have any number of elements.
 const ROWS_MAX: usize = 8192;
 
 pub struct Unnest {
@@ -24,12 +24,15 @@ impl Unnest {
     pub fn new(spec: &plan::Unnest, input: &Schema, output: &Schema) -> Result<Unnest> {
         let ty = input.fields.get(spec.column).map(|field| &field.ty);
         if !matches!(ty, Some(DataType::Array(_) | DataType::Map(..) | DataType::Int64)) {
-            return Err(Error::invalid(format!("UNNEST of column {}, which is no array and no map", spec.column)));
+            return Err(Error::invalid(format!(
+                "UNNEST of column {}, which is neither an array nor a map",
+                spec.column
+            )));
         }
         Ok(Unnest { spec: spec.clone(), schema: output.to_arrow() })
     }
 
-    /// These rows of the batch with these items.
+    /// Emits the collected output rows, combining batch rows with their elements.
     fn emit(&self, batch: &RecordBatch, items: &Items, rows: &mut Rows, scope: &mut Scope<'_>) -> Result<()> {
         let Rows { of, at, numbers } = std::mem::take(rows);
         let (of, at) = (UInt32Array::from(of), UInt32Array::from(at));
@@ -46,10 +49,10 @@ impl Unnest {
     }
 }
 
-/// The items of a batch, a column for each of their fields.
+/// The array elements or map entries of a batch, with one column per field.
 struct Items {
     columns: Vec<ArrayRef>,
-    /// Which are of which row.
+    /// The range of elements that belongs to each input row.
     offsets: OffsetBuffer<i32>,
 }
 
@@ -63,7 +66,7 @@ impl Items {
         }
         let list = array.as_list::<i32>();
         let columns = match list.values().as_struct_opt() {
-            // A row that is NULL has only NULLs in it.
+            // All fields of a NULL row element become NULL.
             Some(rows) => {
                 let masked = |column: &ArrayRef| match rows.nulls() {
                     Some(nulls) => {
@@ -81,11 +84,11 @@ impl Items {
     }
 }
 
-/// Rows on their way out.
+/// The pending output rows, as indexes of input rows and elements.
 #[derive(Default)]
 struct Rows {
     of: Vec<u32>,
-    /// None: the row has no items.
+    /// The element index of each output row; None if the input row has no elements.
     at: Vec<Option<u32>>,
     numbers: Vec<Option<i32>>,
 }
@@ -137,7 +140,7 @@ mod tests {
     use arrow_array::{Int8Array, Int64Array};
     use ef_proto::schema::{Field, OP_COLUMN};
 
-    /// (row, item, number, kind of change) of rows with these items.
+    /// Unnests rows with these elements and returns (row, element, ordinal, row kind) tuples.
     fn unnested(outer: bool, rows: &[Option<Vec<Option<i64>>>]) -> Vec<(i64, Option<i64>, Option<i32>, i8)> {
         let list = DataType::Array(Box::new(DataType::Int64));
         let (row, item) = (Field::new("row", DataType::Int64, true), Field::new("item", DataType::Int64, true));
@@ -176,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn each_item_is_a_row_with_its_number_and_rows_without_items_may_stay() {
+    fn each_element_becomes_a_numbered_row_and_outer_unnest_keeps_empty_rows() {
         let rows = [Some(vec![Some(7), None]), None, Some(vec![]), Some(vec![Some(9)])];
         let items = [(0, Some(7), Some(1), 0), (0, None, Some(2), 0), (3, Some(9), Some(1), 1)];
         assert_eq!(unnested(false, &rows), items);
@@ -186,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn long_array_leaves_in_several_batches() {
+    fn long_array_is_emitted_in_several_batches() {
         let items: Vec<Option<i64>> = (0..20_000).map(Some).collect();
         let found = unnested(false, &[Some(items)]);
         assert!(found.iter().zip(0..).all(|(found, item)| *found == (0, Some(item), Some(item as i32 + 1), 0)));

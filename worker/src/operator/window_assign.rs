@@ -1,8 +1,8 @@
-//! A window TVF whose rows are used as they are: every row once for each window that it belongs to, with
-//! `window_start`, `window_end` and `window_time` appended.
+//! A window TVF without aggregation: emits each row once per window that it belongs to, with `window_start`,
+//! `window_end` and `window_time` appended.
 //!
-//! Rows are not repeated by copying: a batch goes out once per window of its rows, sharing the input's columns, and
-//! only where some rows lack a k-th window (CUMULATE, NULL times) are the others picked out.
+//! Rows are not copied: a batch is emitted once for the k-th window of its rows, sharing the input's columns. Rows are
+//! filtered only if some have no k-th window (CUMULATE, NULL times).
 
 use super::batches::pick;
 use super::{Operator, Scope, Untimely};
@@ -19,9 +19,9 @@ use std::sync::Arc;
 pub struct WindowAssign {
     windows: Grid,
     time: Time,
-    /// What the windows are counted in.
+    /// Converts instants to the local time in which windows are measured.
     wall: Wall,
-    /// The types of window_start, window_end and window_time: with UTC as their zone where they are instants.
+    /// The time zones of the `window_start`, `window_end` and `window_time` columns: UTC for instants, otherwise none.
     zones: [Option<Arc<str>>; 3],
     schema: SchemaRef,
     untimely: Untimely,
@@ -35,7 +35,8 @@ fn count_max(grid: Grid) -> i64 {
     grid.size_ms.saturating_add(grid.step_ms - 1) / grid.step_ms
 }
 
-/// Bounds of the k-th window of a row at `ts`: latest start first, or, of those that begin together, shortest first.
+/// The bounds of the k-th window of a row at `ts`, ordered by latest start, or by shortest length for windows with the
+/// same start.
 #[inline]
 fn nth(grid: Grid, ts: i64, k: i64) -> Option<(i64, i64)> {
     let Grid { size_ms: size, step_ms: step, offset_ms, cumulates } = grid;
@@ -46,14 +47,14 @@ fn nth(grid: Grid, ts: i64, k: i64) -> Option<(i64, i64)> {
     }
     let start = floor_to(ts, size, offset_ms)?;
     let end = ((ts - start) / step * step + step).checked_add(k * step)?;
-    // The last step may be cut short by the maximum.
+    // The last step may be truncated to the maximum window size.
     (end < size.saturating_add(step)).then_some((start, start.checked_add(end.min(size))?))
 }
 
 /// The largest `offset + n * length` that is at most `ts`, for negative times too. None beyond the range of i64.
 #[inline]
 fn floor_to(ts: i64, length: i64, offset: i64) -> Option<i64> {
-    // Reduced first, so that `ts - offset` overflows at the very ends of time only.
+    // Reduce the offset first, so that `ts - offset` overflows only at the extremes of `i64`.
     let offset = offset.rem_euclid(length);
     ts.checked_sub(ts.checked_sub(offset)?.rem_euclid(length))
 }
@@ -217,7 +218,7 @@ mod tests {
         (rows.0, operator.untimely().null_time_rows)
     }
 
-    /// Every window of the given kind that holds `ts`, by trying all of them.
+    /// Finds every window that contains `ts` by brute force.
     fn naive(window: &Window, ts: i64) -> Vec<(i64, i64)> {
         let mut found = vec![];
         match *window {

@@ -1,8 +1,8 @@
-//! Join of two inputs that carry windows, on equal windows and equal keys.
+//! The window join: joins two windowed inputs on equal windows and equal keys.
 //!
-//! Both sides are kept per window until the watermark passes the window's last millisecond; then the window is
-//! joined once, in order of window ends, and forgotten. Rows that come for a window that has fired are counted late.
-//! State that was spilled comes back one key group at a time, so a window may be larger than memory.
+//! Both sides are buffered per window until the watermark passes the window's last millisecond. The window is then
+//! joined once, in order of window end, and dropped. Rows for a window that has fired are counted as late. Spilled
+//! state is read back one key group at a time, so a window may be larger than memory.
 
 use super::{Operator, Scope, Untimely};
 use crate::error::{Context, Error, Result};
@@ -36,18 +36,18 @@ pub struct WindowJoin {
     windows: BTreeMap<WindowId, [Side; 2]>,
     key_groups: Range<u16>,
     kind: Kind,
-    /// What the windows are counted in, and `watermark`.
+    /// Converts instants to the local time in which windows and `watermark` are measured.
     wall: Wall,
     /// Windows that end before or at this have fired.
     watermark: i64,
     event_time: i64,
     pause: Pause,
     untimely: Untimely,
-    /// Of the next chunk put into the store.
+    /// The sequence number of the next chunk written to the store.
     sequence: u64,
-    /// Keys of fired windows, to be deleted from the store at the next opportunity.
+    /// The store keys of fired windows, to be deleted at the next write.
     dead: Vec<Key>,
-    /// Buffer: (window, row) of a batch.
+    /// A reused buffer of (window, row index) pairs for one batch.
     order: Vec<(WindowId, u32)>,
 }
 
@@ -69,8 +69,8 @@ impl WindowJoin {
             }
         };
         let (left_keys, right_keys): (Vec<_>, Vec<_>) = spec.keys.iter().copied().unzip();
-        // Rows are stored under the key group by which the plan brings them here, or another subtask would be given
-        // them at the next restore: without keys that is the window's.
+        // Store rows under the key group by which they were partitioned, or a restore would assign them to another
+        // subtask. Without join keys, they are partitioned by window.
         let stored_by = |keys: &[usize], window: (usize, usize)| {
             if keys.is_empty() { vec![window.0, window.1] } else { keys.to_vec() }
         };
@@ -97,7 +97,7 @@ impl WindowJoin {
     }
 
     fn buffer(&mut self, window: WindowId, input: usize, batch: RecordBatch) -> Result<()> {
-        // The window's last millisecond has passed: it has fired, or would have, had it held rows.
+        // The watermark has passed the window's last millisecond, so the rows are late.
         if window.0.saturating_sub(1) <= self.watermark {
             self.untimely.count_late(batch.num_rows() as u64, window.0, self.watermark);
             return Ok(());
@@ -105,7 +105,7 @@ impl WindowJoin {
         self.windows.entry(window).or_default()[input].push(batch)
     }
 
-    /// Puts what is not yet stored; `evict` frees what is.
+    /// Writes the unstored rows to the store. With `evict`, also frees the stored rows' memory.
     fn store(&mut self, store: &mut dyn Store, evict: bool) -> Result<()> {
         for key in self.dead.drain(..) {
             store.delete(&key)?;
@@ -149,7 +149,7 @@ impl WindowJoin {
         Ok(())
     }
 
-    /// Joins a window whose rows are partly in the store only, one key group at a time.
+    /// Joins a partly spilled window, one key group at a time.
     fn fire_stored(&mut self, window: WindowId, sides: &mut [Side; 2], scope: &mut Scope<'_>) -> Result<()> {
         for (side, codec) in sides.iter_mut().zip(&mut self.codecs) {
             for batch in std::mem::take(&mut side.fresh) {
@@ -184,7 +184,7 @@ impl Operator for WindowJoin {
         let (start, end) = self.window_columns[input];
         let (starts, ends) = (times(&batch, start)?, times(&batch, end)?);
         let first = (ends[0], starts[0]);
-        // Aggregates below us fire window by window: most batches are of one window and pass as they are.
+        // Fast path: upstream aggregates fire window by window, so most batches belong to a single window.
         if starts.iter().all(|start| *start == first.1) && ends.iter().all(|end| *end == first.0) {
             return self.buffer(first, input, batch);
         }
@@ -220,7 +220,7 @@ impl Operator for WindowJoin {
         self.pause.is_on()
     }
 
-    /// In a pause windows fire that are over by the clock; what comes for them later is late.
+    /// While the input is idle, fires the windows that have ended by the clock; later rows for them are late.
     fn on_clock(&mut self, scope: &mut Scope<'_>) -> Result<()> {
         let Some(time) = self.pause.reached(self.event_time, scope.now_ms) else { return Ok(()) };
         let time = self.wall.passed(time);
@@ -254,7 +254,8 @@ impl Operator for WindowJoin {
             let time = blob.as_slice().try_into().map(i64::from_le_bytes);
             let time =
                 time.map_err(|_| Error::corrupt(format!("a window join's state is {} bytes, not 8", blob.len())))?;
-            // Barriers are aligned, so the watermarks are equal; were they not, the least makes no row late wrongly.
+            // Barriers are aligned, so the watermarks should be equal. The minimum is safe in any case: it makes no row
+            // wrongly late.
             watermark = Some(watermark.map_or(time, |least: i64| least.min(time)));
         }
         self.watermark = watermark.unwrap_or(i64::MIN);

@@ -1,5 +1,5 @@
-//! The first rows of each key in a window, by an order. They leave once, when event time has passed the end of the window, and
-//! are forgotten.
+//! Window Top-N: the first rows of each key and window in a sort order. They are emitted once, when the watermark
+//! passes the window's end, and then dropped.
 
 use super::keyed::{Entry, Keyed, put_bytes, take_bytes, take_i64, take_u32};
 use super::row_format::RowFormat;
@@ -17,19 +17,19 @@ use ef_proto::plan;
 use ef_proto::schema::Schema;
 use std::sync::Arc;
 
-/// Bytes that a row takes beside its own.
+/// The estimated memory per row in addition to its data.
 const OVERHEAD: usize = 48;
 
 #[derive(Default)]
 struct First {
-    /// The last moment of the window.
+    /// The last millisecond of the window.
     due_ms: i64,
-    /// Where a row stands in the order, and the row; equal ones as they came.
+    /// Each row's sort key and data, in sort order; rows that compare equal are in arrival order.
     rows: Vec<(Box<[u8]>, Box<[u8]>)>,
 }
 
 impl Entry for First {
-    const OWNER: &'static str = "the first rows of windows";
+    const OWNER: &'static str = "a window Top-N";
 
     fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.due_ms.to_le_bytes());
@@ -63,7 +63,7 @@ impl Entry for First {
 pub struct WindowTopN {
     plan: plan::TopN,
     output: SchemaRef,
-    /// The column of the windows' ends, and the clocks that show them.
+    /// The index of the `window_end` column, and the time zone of its values.
     end: usize,
     wall: Wall,
     first: Keyed<First>,
@@ -75,7 +75,7 @@ pub struct WindowTopN {
 
 impl WindowTopN {
     pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<WindowTopN> {
-        let end = plan.window_end.ok_or_else(|| Error::new(Code::Internal, "the first rows of no window"))?;
+        let end = plan.window_end.ok_or_else(|| Error::new(Code::Internal, "a window Top-N without a window"))?;
         Ok(WindowTopN {
             output: output.to_arrow(),
             end,
@@ -83,7 +83,7 @@ impl WindowTopN {
             first: Keyed::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
             order: RowFormat::ordered(&plan.order, input)
                 .invalid(|| "rows cannot be sorted by these columns".into())?,
-            rows: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot be kept".into())?,
+            rows: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot be stored".into())?,
             plan: plan.clone(),
             watermark: i64::MIN,
             untimely: Untimely::default(),
@@ -96,7 +96,7 @@ impl WindowTopN {
             if self.plan.numbered {
                 columns.push(Arc::new(Int64Array::from_iter_values(rows.iter().map(|(number, _)| *number))));
             }
-            scope.emit(&self.output, columns, "the first rows of windows")?;
+            scope.emit(&self.output, columns, "a window Top-N")?;
         }
         Ok(())
     }
@@ -117,13 +117,13 @@ impl Operator for WindowTopN {
             let Some(end) = ends[row] else { continue };
             let due_ms = self.wall.instant(end).saturating_sub(1);
             if due_ms <= self.watermark {
-                // The rows of this window have left.
+                // The window has already fired.
                 self.untimely.count_late(1, due_ms + 1, self.watermark);
                 continue;
             }
             let place = places.row(row);
             let known = &self.first.entry(id).rows;
-            // The newest row by time is the one that came last of equal ones.
+            // When selecting the newest row by time, the last arrival wins a tie.
             let at = match self.plan.time {
                 None => known.partition_point(|(other, _)| **other <= *place.as_ref()),
                 Some(_) => known.partition_point(|(other, _)| **other < *place.as_ref()),
@@ -166,7 +166,7 @@ impl Operator for WindowTopN {
     }
 
     fn contents(&self) -> Option<Contents> {
-        // The window is a part of the key.
+        // The window is part of the key, so each key counts as one window.
         let Contents { keys, at_least, .. } = self.first.contents();
         Some(Contents { windows: keys, at_least, ..Contents::default() })
     }
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_late_when_those_of_its_window_have_left() {
+    fn row_is_late_once_its_window_has_fired() {
         let (mut top, mut world) = (make(&plan_of(1)), World::new(Kind::Memory));
         top.on_batch(0, batch(&[(1, 10, 5)]), &mut world.scope()).expect("taken");
         top.on_watermark(9, &mut world.scope()).expect("left");
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_rows_of_a_window_leave_once_when_it_is_over() {
+    fn top_rows_are_emitted_once_when_the_window_ends() {
         for (seed, store) in (0..60).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
             let mut rng = SmallRng::seed_from_u64(seed);
             let limit = rng.random_range(1..4);

@@ -1,13 +1,13 @@
-//! Makes files that were linked into a local state directory survive a power cut.
+//! Makes files that were linked into a local state directory survive a power loss.
 //!
-//! A new name is durable once the file itself and every directory on the way to it are synced.
+//! A new file name is durable once the file and every directory on its path are synced.
 
 use crate::error::{Context, Result};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-/// Syncs files and all directories from theirs up to `root`, each once.
+/// Syncs the files and all their ancestor directories up to `root`, each once.
 pub fn sync(root: &Path, files: &[PathBuf]) -> Result<()> {
     let mut directories = BTreeSet::from([root]);
     for file in files {

@@ -1,7 +1,7 @@
-//! State that its operator keeps in memory: the store only carries it from snapshot to snapshot.
+//! The memory state backend: the operator keeps the state in its own tables, and this store only writes snapshots and
+//! provides restored entries.
 //!
-//! Every snapshot is complete; nothing is reused. What was restored is held, sorted, until the operator has taken it
-//! over.
+//! Every snapshot is full, not incremental. Restored entries are held in sorted order until the operator has loaded them.
 
 use super::{Content, Kind, Restored, Staged, StagedFile, Store, Synced, Visit, restore, snapshot::Writer};
 use crate::error::Result;
@@ -11,7 +11,7 @@ use std::ops::Range;
 pub struct MemoryStore {
     db_uid: String,
     key_groups: Range<u16>,
-    /// By key, the newest value of each.
+    /// The restored entries sorted by key, with only the newest value of each.
     restored: Vec<(Box<[u8]>, Box<[u8]>)>,
     writer: Option<Writer>,
     snapshots: u64,
@@ -22,7 +22,7 @@ impl MemoryStore {
         MemoryStore { db_uid, key_groups, restored: Vec::new(), writer: None, snapshots: 0 }
     }
 
-    /// With the entries of `parents` that belong to `key_groups`.
+    /// Creates a store with the entries of `parents` that belong to `key_groups`.
     pub fn restore(db_uid: String, key_groups: Range<u16>, parents: &[Restored]) -> Result<MemoryStore> {
         let mut restored: Vec<(Box<[u8]>, Box<[u8]>)> = Vec::new();
         for parent in parents {
@@ -31,7 +31,7 @@ impl MemoryStore {
                 Ok(true)
             })?;
         }
-        restored.sort_by(|a, b| a.0.cmp(&b.0)); // stable: the later of two equal keys stays the later
+        restored.sort_by(|a, b| a.0.cmp(&b.0)); // stable sort: equal keys keep their order
         restored.dedup_by(|later, earlier| {
             let same = later.0 == earlier.0;
             if same {
@@ -99,7 +99,7 @@ impl Store for MemoryStore {
                 .map(|(i, bytes)| StagedFile { name: format!("{i:06}.entries"), content: Content::Bytes(bytes) })
                 .collect(),
             directory: None,
-            // Every snapshot is written anew.
+            // Each snapshot is written from scratch, so no earlier sync matters.
             synced: Synced::default(),
         })
     }

@@ -1,4 +1,4 @@
-//! Keyed state of one operator's subtask: memory or RocksDB behind one trait.
+//! Keyed state of one operator's subtask: one trait for the memory and RocksDB backends.
 //!
 //! Keys start with the key group as u16 big endian, so that a range of key groups is a range of keys. State is only
 //! ever rebuilt from a completed checkpoint, never from a live directory.
@@ -24,14 +24,14 @@ use crate::error::Result;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Holds nothing between snapshots: `put` appends to the snapshot being taken; `scan` sees what was restored,
-    /// until [`Store::forget_restored`].
+    /// Holds nothing between snapshots: `put` appends to the snapshot in progress, and `scan` sees only restored
+    /// entries, until [`Store::forget_restored`].
     Memory,
     /// Holds the state; reads see all writes.
     Disk,
 }
 
-/// Calls back with each entry; return false to stop.
+/// A callback for each store entry; it returns false to stop the scan.
 pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<bool>;
 
 /// A sorted map from bytes to bytes, private to one operator's subtask.
@@ -40,7 +40,7 @@ pub trait Store: Send {
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()>;
 
-    /// Memory: nothing to do.
+    /// Deletes a key. A no-op for the memory store.
     fn delete(&mut self, key: &[u8]) -> Result<()>;
 
     /// Deletes `from..to`.
@@ -49,23 +49,22 @@ pub trait Store: Send {
     /// Looks up many keys at once (sorted keys are faster); `each(i, value)` for every i in order.
     fn get_many(&mut self, keys: &[&[u8]], each: &mut dyn FnMut(usize, Option<&[u8]>) -> Result<()>) -> Result<()>;
 
-    /// Entries of `from..to` in key order.
+    /// Visits the entries in `from..to` in key order.
     fn scan(&mut self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<()>;
 
-    /// Memory: the operator has taken over what was restored.
+    /// Lets a memory store free the restored entries once the operator has loaded them.
     fn forget_restored(&mut self) {}
 
-    /// The quick, synchronous part of a checkpoint: what is returned no longer changes while the store goes on.
+    /// The fast, synchronous part of a checkpoint. The result is not affected by later writes.
     fn snapshot(&mut self) -> Result<Staged>;
 
-    /// The snapshot `sequence` has been uploaded as these files. They are not reused before it is confirmed.
+    /// Records that snapshot `sequence` was uploaded as these files. They are not reused until it is confirmed.
     fn uploaded(&mut self, _sequence: u64, _files: Vec<ef_proto::checkpoint::StateFile>) {}
 
-    /// The checkpoint that took this snapshot (by order of `snapshot` calls: `sequence` of its Staged) completed:
-    /// its files may be reused by later ones.
+    /// Records that the checkpoint of snapshot `sequence` (see `Staged`) has completed, so later snapshots may reuse its files.
     fn confirm(&mut self, sequence: u64);
 
-    /// What makes a call that waits inside the store return soon, with an error. Nothing is written after that.
+    /// Returns a callback that makes a call blocked in the store fail soon. Nothing is written after that.
     fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
         None
     }

@@ -1,4 +1,4 @@
-//! Reads downloaded state of either layout, clipped to the key groups of its new owner.
+//! Reads downloaded state in either layout, limited to the key groups of the subtask that restores it.
 
 use super::{Restored, Visit, snapshot};
 use crate::error::{Context, Result};

@@ -1,4 +1,4 @@
-//! Downloaded state with other values: an operator goes on with what another text of the job has left.
+//! Rewrites the values of downloaded state, so that an operator can restore state from a previous revision of the job.
 
 use super::snapshot::Writer;
 use super::{Restored, restore, tempdir};
@@ -7,13 +7,13 @@ use ef_proto::checkpoint::{Layout, StateFile, SubtaskState};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-/// Compressed entries in memory before they go to a file.
+/// The bytes of compressed entries to buffer before writing them to a file.
 const BUFFERED_BYTES: usize = 16 << 20;
 
-/// Appends to its last argument the new value of a key: (key, value, new value).
+/// A callback that gets a key and its old value, and appends the new value to its last argument.
 type Change<'a> = &'a mut dyn FnMut(&[u8], &[u8], &mut Vec<u8>) -> Result<()>;
 
-/// The entries of `old` that belong to `key_groups`, in files of `directory`.
+/// Rewrites the entries of `old` that belong to `key_groups` with `change`, into files in `directory`.
 pub fn rewrite(old: Restored, key_groups: &Range<u16>, directory: PathBuf, change: Change<'_>) -> Result<Restored> {
     if old.state.keyed.is_empty() {
         return Ok(old);
@@ -26,7 +26,7 @@ pub fn rewrite(old: Restored, key_groups: &Range<u16>, directory: PathBuf, chang
         for bytes in writer.finish()? {
             let name = format!("{:06}.entries", files.len());
             std::fs::write(directory.path().join(&name), &bytes).unavailable(|| failed(directory.path()))?;
-            // Read by its name, and never uploaded.
+            // No checksum or object path is needed: the file is only read locally by name.
             files.push(StateFile { path: name.clone(), name, bytes: bytes.len() as u64, crc32: 0 });
         }
         Ok(())

@@ -1,9 +1,8 @@
-//! State on disk: RocksDB, one database per subtask, memory shared by all of a worker.
+//! The RocksDB state backend: one database per subtask, with memory shared by all databases of a worker.
 //!
-//! Without a write-ahead log: what a crash loses is replayed from the last checkpoint, and a directory is never opened
-//! again after a crash, because background flushes may have persisted what no checkpoint contains. A snapshot is a
-//! flush and hard links; an SST is uploaded once and reused by later checkpoints, but only from a snapshot that is
-//! confirmed.
+//! There is no write-ahead log: after a crash, data is replayed from the last checkpoint. A directory is never reopened
+//! after a crash, because background flushes may have persisted data that no checkpoint contains. A snapshot is a flush
+//! plus hard links. An SST is uploaded once and reused by later checkpoints, but only if its snapshot was confirmed.
 
 use super::{Content, Kind, Restored, Staged, StagedFile, Store, Synced, Visit, restore, tempdir};
 use crate::error::{Context, Error, Result};
@@ -21,14 +20,14 @@ use std::sync::Arc;
 #[cfg(test)]
 mod tests;
 
-/// Gathered before they are handed to RocksDB.
+/// The size at which a write batch is passed to RocksDB.
 const BATCH_BYTES: usize = 1 << 20;
-/// Looked up at once: bounds the blocks that are pinned.
+/// The number of keys per multi-get, which bounds the number of pinned blocks.
 const LOOKUPS: usize = 512;
-/// Small enough to be uploaded in one piece, with room for what compaction adds.
+/// The target SST size: small enough for a single-part upload, with a margin for what compaction adds.
 const SST_BYTES: u64 = 32 << 20;
 
-/// Memory of all databases of a worker: one cache, to which the memtables are charged.
+/// The memory shared by all RocksDB databases of a worker: one block cache, to which the memtables are also charged.
 pub struct RocksShared {
     cache: Cache,
     buffers: WriteBufferManager,
@@ -45,7 +44,7 @@ impl RocksShared {
 }
 
 pub struct RocksStore {
-    // Before `directory`: closed first.
+    // Declared before `directory`, so that the database is closed before its directory is removed.
     db: Arc<DB>,
     directory: tempdir::Owned,
     db_uid: String,
@@ -75,7 +74,7 @@ impl RocksStore {
         let failed = || format!("cannot open RocksDB in `{}`", directory.path().display());
         // A store that is dropped is never read again: closing it need not flush.
         let options = options(&shared).get_options_from_string("avoid_flush_during_shutdown=true").internal(failed)?;
-        // By name, because only then is there a handle of the column family for batched lookups.
+        // Open the default column family by name, which is the only way to get its handle for batched lookups.
         let column_family = [(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, options.clone())];
         let db = DB::open_cf_with_opts(&options, directory.path().join("db"), column_family).unavailable(failed)?;
         let mut unlogged = WriteOptions::default();
@@ -95,8 +94,9 @@ impl RocksStore {
         })
     }
 
-    /// A store with the state of `parents` that belongs to `key_groups`. The same key groups from one parent: its
-    /// files are opened as they are, and reused by the next checkpoint. Otherwise the entries are rewritten.
+    /// Creates a store with the state of `parents` that belongs to `key_groups`. If there is one parent with the same
+    /// key groups, its files are opened as they are and reused by the next checkpoint. Otherwise the entries are
+    /// rewritten.
     pub fn restore(
         directory: PathBuf,
         db_uid: String,
@@ -116,7 +116,7 @@ impl RocksStore {
             return Ok(store);
         }
         let mut store = RocksStore::open(directory, db_uid, key_groups.clone(), shared)?;
-        // Parents hold disjoint key groups, so that sorted parents make sorted entries.
+        // Parents hold disjoint key groups, so sorting the parents yields sorted entries.
         parents.sort_by_key(|parent| parent.state.key_groups.start);
         if parents.iter().all(|parent| parent.state.layout == Layout::RocksDb) {
             store.ingest(&parents, &key_groups)?;
@@ -224,7 +224,7 @@ impl Store for RocksStore {
         let path = self.directory.path().join(format!("chk-{sequence}"));
         let failed = || format!("cannot snapshot RocksDB to `{}`", path.display());
         let directory = tempdir::Owned::new(path.clone());
-        // Flushes always: there is no log to fall back to.
+        // Creating a checkpoint always flushes, because there is no write-ahead log.
         Checkpoint::new(&*self.db).and_then(|db| db.create_checkpoint(&path)).unavailable(failed)?;
         let mut files = Vec::new();
         for entry in std::fs::read_dir(&path).unavailable(failed)? {
@@ -232,7 +232,7 @@ impl Store for RocksStore {
             let name = entry.file_name().to_string_lossy().into_owned();
             let content = match self.confirmed.get(&name) {
                 Some(file) => Content::Reused(file.clone()),
-                // Logs are empty without a write-ahead log, and RocksDB does not miss them.
+                // Skip the log files: they are empty without a write-ahead log, and RocksDB does not need them.
                 None if name.ends_with(".log") => continue,
                 None => Content::File(entry.path()),
             };
@@ -255,7 +255,7 @@ impl Store for RocksStore {
     }
 
     fn confirm(&mut self, sequence: u64) {
-        // Earlier snapshots that were not confirmed failed.
+        // Drop earlier unconfirmed snapshots: their checkpoints have failed.
         let later = self.unconfirmed.split_off(&(sequence + 1));
         if let Some(files) = self.unconfirmed.remove(&sequence) {
             self.confirmed = by_name(files);
@@ -263,7 +263,7 @@ impl Store for RocksStore {
         self.unconfirmed = later;
     }
 
-    /// A writer that RocksDB holds back until a compaction has caught up is let go, and the compaction ended.
+    /// The callback cancels compactions, which releases a writer that is blocked in a write stall.
     fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
         let db = Arc::downgrade(&self.db);
         Some(Box::new(move || {
@@ -274,13 +274,13 @@ impl Store for RocksStore {
     }
 }
 
-/// Only SSTs are immutable under their name; MANIFEST and CURRENT go on.
+/// Indexes the reusable files by name. Only SSTs are immutable; MANIFEST and CURRENT keep changing.
 fn by_name(files: Vec<StateFile>) -> HashMap<String, StateFile> {
     let ssts = files.into_iter().filter(|file| file.name.ends_with(".sst"));
     ssts.map(|file| (file.name.clone(), file)).collect()
 }
 
-/// Puts downloaded files where RocksDB looks for them. SSTs are immutable and shared, the others copied.
+/// Moves downloaded files into the database directory: SSTs are immutable and hard-linked, other files are copied.
 fn link_files(parent: &Restored, db: &Path) -> Result<()> {
     let failed = || format!("cannot restore RocksDB's files to `{}`", db.display());
     std::fs::create_dir_all(db).unavailable(failed)?;
@@ -303,7 +303,7 @@ pub(super) fn read_downloaded(parent: &Restored, key_groups: &Range<u16>, visit:
 fn scan(db: &DB, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<()> {
     let mut options = ReadOptions::default();
     options.set_iterate_upper_bound(to);
-    // What is scanned is rarely read again; the cache is for lookups.
+    // Scanned blocks are rarely read again, so keep the cache for point lookups.
     options.fill_cache(false);
     let mut entries = db.raw_iterator_opt(options);
     entries.seek(from);
@@ -319,12 +319,12 @@ fn scan(db: &DB, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<()> {
 fn options(shared: &RocksShared) -> Options {
     let mut tables = BlockBasedOptions::default();
     tables.set_block_cache(&shared.cache);
-    // A lookup of a key that is not cached reads and searches one block: small ones, as long as their index fits.
+    // An uncached lookup reads and searches one block, so use small blocks, as long as their index fits in the cache.
     tables.set_block_size(4 << 10);
     tables.set_format_version(6);
     tables.set_bloom_filter(10.0, false);
     tables.set_optimize_filters_for_memory(true);
-    // Indexes and filters within the budget as well; those of the newest files stay.
+    // Charge indexes and filters to the cache too, and pin those of the newest files.
     tables.set_cache_index_and_filter_blocks(true);
     tables.set_cache_index_and_filter_blocks_with_high_priority(true);
     tables.set_pin_l0_filter_and_index_blocks_in_cache(true);
@@ -337,12 +337,12 @@ fn options(shared: &RocksShared) -> Options {
     options.set_max_write_buffer_number(4);
     options.set_memtable_prefix_bloom_ratio(0.05);
     options.set_memtable_whole_key_filtering(true);
-    // One thread writes.
+    // Only one thread writes to each database.
     options.set_allow_concurrent_memtable_write(false);
     options.set_max_background_jobs(2);
     options.set_level_compaction_dynamic_level_bytes(true);
     options.set_target_file_size_base(SST_BYTES);
-    // Keys and counters hardly shrink, and each lookup would unpack a block.
+    // Keys and counters compress poorly, and each lookup would have to decompress a block.
     options.set_compression_type(DBCompressionType::None);
     options.set_max_open_files(256);
     options.set_keep_log_file_num(1);

@@ -11,15 +11,15 @@ use bytes::Bytes;
 use std::io::{ErrorKind, Read};
 
 const MAGIC: &[u8; 5] = b"EFST\x01";
-/// Compressed at once. Small enough that a reader's memory does not matter, large enough for zstd.
+/// The size of a compression block: small enough for a reader's memory, and large enough for zstd.
 const BLOCK_BYTES: usize = 256 << 10;
 const HEADER_BYTES: usize = 16;
-/// A file is one upload in one piece.
+/// The file size limit, so that each file is a single-part upload.
 const FILE_BYTES_MAX: usize = 48 << 20;
-/// No block of ours is larger than one entry and a block; protects the reader's memory from a damaged length.
+/// The maximum entry size. It bounds the size of a valid block, which protects the reader from a corrupt length.
 const ENTRY_BYTES_MAX: usize = 256 << 20;
 
-/// Gathers entries into files of bounded size, in memory and already compressed.
+/// Writes state entries into compressed in-memory files of bounded size.
 pub struct Writer {
     files: Vec<Bytes>,
     file: Vec<u8>,
@@ -63,7 +63,7 @@ impl Writer {
         Ok(())
     }
 
-    /// The files written; none if there was no entry.
+    /// Returns the written files; none if there were no entries.
     pub fn finish(mut self) -> Result<Vec<Bytes>> {
         self.end_block()?;
         self.end_file()?;
@@ -125,7 +125,7 @@ fn crc(header: &[u8], stored: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// Reads one file, entry by entry; `name` is for the error messages. False if the visitor stopped it.
+/// Reads one file entry by entry, and returns false if the visitor stopped early. `name` is used in error messages.
 pub fn read(mut file: impl Read, name: &str, visit: Visit<'_>) -> Result<bool> {
     let damaged = |what: String| Error::corrupt(format!("state file `{name}` is damaged: {what}"));
     let fill = |file: &mut dyn Read, buffer: &mut [u8]| {
@@ -162,7 +162,7 @@ pub fn read(mut file: impl Read, name: &str, visit: Visit<'_>) -> Result<bool> {
         if entries == 0 {
             return match raw.as_slice().try_into().map(u64::from_le_bytes) {
                 Ok(written) if written == total => Ok(true),
-                _ => Err(damaged(format!("it holds {total} entries, another number than was written"))),
+                _ => Err(damaged(format!("it holds {total} entries, which differs from the number that was written"))),
             };
         }
         let mut rest = raw.as_slice();

@@ -15,14 +15,14 @@ pub struct Stores {
     backend: Backend,
     #[cfg_attr(not(feature = "rocksdb"), expect(dead_code, reason = "only databases need a place"))]
     work_dir: PathBuf,
-    /// Names every store of this deployment: an incarnation is claimed once, so no two deployments share it.
+    /// The id of this deployment's stores. It is unique because each incarnation is used only once.
     db_uid: String,
     #[cfg(feature = "rocksdb")]
     shared: Option<Arc<RocksShared>>,
 }
 
 impl Stores {
-    /// `memory_bytes`: all of `worker.memory`.
+    /// Creates the store factory. `memory_bytes` is the whole state memory budget (`worker.memory`).
     pub fn open(backend: Backend, work_dir: &Path, memory_bytes: u64, incarnation: Incarnation) -> Stores {
         #[cfg(feature = "rocksdb")]
         let shared = (backend == Backend::RocksDb).then(|| Arc::new(RocksShared::new((memory_bytes / 2) as usize)));
@@ -37,16 +37,16 @@ impl Stores {
         }
     }
 
-    /// What the operators' own tables may take in all; the rest is the databases'.
+    /// The memory budget for all operators' in-memory tables; the rest is for the databases.
     pub fn hot_bytes(&self, memory_bytes: u64) -> u64 {
         match self.backend {
             Backend::Memory => memory_bytes,
-            // Half is the databases'; a sixth is what a spill takes while it sorts and the tables while they grow.
+            // Half is for RocksDB, and a sixth is reserved for sorting during spills and for table growth.
             Backend::RocksDb => memory_bytes / 3,
         }
     }
 
-    /// For operators without keyed state.
+    /// Returns an empty store for an operator without keyed state.
     pub fn none(&self) -> Box<dyn Store> {
         Box::new(MemoryStore::new(String::new(), 0..0))
     }

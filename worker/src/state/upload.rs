@@ -1,8 +1,8 @@
-//! Moves snapshots into the object store and back: create-only puts, a crc32 and a length for every object.
+//! Uploads snapshots to the object store and downloads them, with create-only puts and a CRC32 and length for every object.
 //!
-//! An object is never overwritten and never deleted here; what a failed checkpoint leaves behind, the leader's garbage
-//! collection finds by its name. After `upload` has returned, the objects survive a power cut. How much is under way at
-//! once, and in memory, `ef_store` decides for the whole worker.
+//! Objects are never overwritten or deleted here; the leader's garbage collection finds the leftovers of failed
+//! checkpoints by name. Once `upload` returns, the objects survive a power loss. `ef_store` limits concurrent transfers
+//! and their memory for the whole worker.
 
 use super::{Content, Restored, Staged, StagedFile, durable, tempdir};
 use crate::error::{Code, Context, Error, Result};
@@ -17,10 +17,10 @@ use std::path::{Path, PathBuf};
 #[cfg(test)]
 mod tests;
 
-/// Files of a subtask under way at once: enough to keep a link busy with small ones.
+/// The number of a subtask's files in flight at once: enough to keep a link busy with small files.
 const PARALLEL: usize = 4;
 
-/// Who uploads for which checkpoint; becomes part of the objects' paths.
+/// The subtask and checkpoint that an upload belongs to; part of the objects' paths.
 #[derive(Clone, Copy, Debug)]
 pub struct Origin {
     pub operator: OperatorId,
@@ -29,7 +29,7 @@ pub struct Origin {
     pub epoch: Epoch,
 }
 
-/// Uploads what is new of `staged`. The caller adds the operator's blob to the state returned, and tells the store.
+/// Uploads the new files of `staged`. The caller must add the operator's blob to the returned state and notify the store.
 pub async fn upload(root: &Root, staged: Staged, origin: Origin) -> Result<SubtaskState> {
     upload_with(root, staged, origin, durable::sync).await
 }
@@ -47,16 +47,16 @@ async fn upload_with(
         let linked: Vec<PathBuf> =
             done.iter().filter(|(_, linked)| *linked).map(|(file, _)| local.join(&file.path)).collect();
         if !linked.is_empty() {
-            // The next checkpoint would link the same files.
+            // Remember a failed sync, because the next checkpoint would link the same files.
             blocking(move || sync(&local, &linked)).await.inspect_err(|_| synced.fail())?;
         }
     }
-    drop(directory); // only now: the files were read from there
+    drop(directory); // not earlier: the files were read from this directory
     let keyed = done.into_iter().map(|(file, _)| file).collect();
     Ok(SubtaskState { index: origin.subtask, key_groups, layout, keyed, ..SubtaskState::default() })
 }
 
-/// The object of a file, and whether it is a link that is still to be synced.
+/// Uploads one file. Returns its object, and whether it is a hard link that still needs syncing.
 async fn upload_one(root: &Root, file: StagedFile, db_uid: &str, origin: Origin) -> Result<(StateFile, bool)> {
     let StagedFile { name, content } = file;
     let path = path::state_file(origin.operator, origin.subtask, db_uid, origin.incarnation, origin.epoch, &name);
@@ -91,14 +91,14 @@ async fn upload_one(root: &Root, file: StagedFile, db_uid: &str, origin: Origin)
     }
 }
 
-/// Makes `target` the same file as `from`: create-only like a put, without a copy. None where the file system does not
-/// link there.
+/// Hard-links `from` to `target`, which is create-only like a put but needs no copy. Returns its length and CRC32, or
+/// None if linking is not possible.
 fn link(from: &Path, target: &Path) -> Result<Option<(u64, u32)>> {
     let failed = || format!("cannot write `{}`", target.display());
     if let Some(directory) = target.parent() {
         std::fs::create_dir_all(directory).unavailable(failed)?;
     }
-    // MANIFEST is appended to by a running RocksDB; in a snapshot it is a copy already, like every file but the SSTs.
+    // Linking is safe: RocksDB appends to MANIFEST, but a snapshot holds copies of all files except the SSTs.
     match std::fs::hard_link(from, target) {
         Ok(()) => {}
         Err(e) if e.kind() == ErrorKind::AlreadyExists => {
@@ -108,7 +108,7 @@ fn link(from: &Path, target: &Path) -> Result<Option<(u64, u32)>> {
                 return Err(Error::new(Code::Conflict, message));
             }
         }
-        Err(_) => return Ok(None), // another file system, or one without links: the put says what is wrong, if it is
+        Err(_) => return Ok(None), // no hard links here: fall back to a put, which reports any real error
     }
     checksum(from).map(Some)
 }
@@ -142,11 +142,11 @@ pub async fn download(root: &Root, state: SubtaskState, directory: PathBuf) -> R
             )));
         }
     }
-    // Each download owns what it needs: a stream of borrowing futures is not known to be Send.
+    // Each download owns its data: the compiler cannot prove that a stream of borrowing futures is `Send`.
     let downloads = state.keyed.clone().into_iter().map(|file| {
         let (root, target) = (root.clone(), directory.path().join(&file.name));
         async move {
-            // Immutable under its name, and RocksDB only ever drops its own name of it.
+            // Hard-link local SSTs: they are immutable, and RocksDB deletes only its own link.
             if let Some(local) = root.local.clone()
                 && file.name.ends_with(".sst")
             {
@@ -156,7 +156,7 @@ pub async fn download(root: &Root, state: SubtaskState, directory: PathBuf) -> R
                 }
             }
             ef_store::fetch(&root, &file, &target).await.map_err(|error| match error.code {
-                // The manifest names it.
+                // The manifest lists the file, so a missing file means a corrupt checkpoint.
                 Code::NotFound => Error::corrupt(error.message),
                 code => Error::new(code, error.message),
             })
@@ -166,10 +166,10 @@ pub async fn download(root: &Root, state: SubtaskState, directory: PathBuf) -> R
     Ok(Restored { state, directory })
 }
 
-/// Makes `to` the same file as the object `from`, and checks it. False where there is no link to be had.
+/// Hard-links the object `from` to `to` and verifies its checksum. Returns false if linking is not possible.
 fn linked(from: &Path, to: &Path, file: &StateFile) -> Result<bool> {
     if std::fs::hard_link(from, to).is_err() {
-        return Ok(false); // the copy says what is wrong, if it is
+        return Ok(false); // fall back to a copy, which reports any real error
     }
     let found = checksum(to)?;
     if found != (file.bytes, file.crc32) {

@@ -1,28 +1,28 @@
-//! Lets a task read a table that all its subtasks share before the rows that look it up: which rows of the table the
-//! first of them find must not depend on which channel is faster.
+//! Makes a task read a broadcast table before the stream that is joined with it, so that the first rows' results do not
+//! depend on which channel is faster.
 
 use crate::frame::{END_OF_TIME, Frame};
 
-/// The table counts as read when it has sent rows, and then none for this time.
+/// An unbounded table counts as loaded when it has sent rows and then none for this long.
 const SILENT_MS: i64 = 500;
-/// A table that has sent no rows counts as read after this time.
+/// An unbounded table that has sent no rows counts as loaded after this long.
 const EMPTY_MS: i64 = 5_000;
 /// A bounded table is read to its end, unless it sends nothing for this time: its source may itself wait for the rows
 /// that are held back here.
 const STUCK_MS: i64 = 10_000;
 
-/// Holds back the other channels until the table is read.
+/// Blocks a task's other input channels until the broadcast table is loaded.
 pub struct First {
-    /// By channel: it has rows of the table, and more may follow.
+    /// For each channel, whether it carries the table and more of its rows may follow.
     reading: Vec<bool>,
-    /// The table is bounded.
+    /// Whether the table is bounded.
     ends: bool,
     since_ms: Option<i64>,
     has_rows: bool,
 }
 
 impl First {
-    /// `shared`: which channels have rows of the table.
+    /// Creates the state. `shared` marks the channels that carry the table.
     pub fn new(shared: Vec<bool>, ends: bool) -> First {
         First { reading: shared, ends, since_ms: None, has_rows: false }
     }
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_without_end_is_read_when_it_is_silent() {
+    fn unbounded_table_counts_as_loaded_once_it_is_silent() {
         let mut first = First::new(vec![false, true], false);
         first.on_clock(0);
         first.on_clock(EMPTY_MS - 1);

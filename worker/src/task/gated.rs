@@ -12,18 +12,18 @@ use crate::time::{Change, Merge};
 use ef_proto::counters::Counter;
 use std::time::Duration;
 
-/// How often the processing clock is looked at when nothing comes.
+/// The interval of processing-time ticks when no input arrives.
 const CLOCK: Duration = Duration::from_millis(10);
 
 pub struct GatedTask {
     pub root: Node,
     pub gate: Gate<Control>,
-    /// The input of the first operator that each channel belongs to.
+    /// For each channel, the index of the root operator's input that it feeds.
     pub inputs: Vec<usize>,
-    /// An input that does not affect event time.
+    /// An input that does not contribute to the watermark.
     pub timeless: Option<usize>,
-    /// All sources upstream are bounded. No row is read before each channel has sent a frame: a channel without rows
-    /// holds back event time until its end has arrived, and which rows are late must not depend on when that is.
+    /// Whether all upstream sources are bounded. If so, no row is read before every channel has sent a frame: a channel
+    /// without rows holds back the watermark until its end arrives, and lateness must not depend on when that happens.
     pub waits: bool,
     pub clock: Clock,
     pub events: Events,
@@ -38,7 +38,7 @@ impl GatedTask {
         }
     }
 
-    /// Reads until the last input has ended; then flushes the operators, and tells the agent.
+    /// Reads until the last input has ended, then flushes the operators and notifies the agent.
     fn read(&mut self) -> Run<Answered> {
         let gate = &self.gate;
         self.root.visit(&mut |node| {
@@ -81,7 +81,8 @@ impl GatedTask {
                     }
                     let is_over = matches!(frame, Frame::Watermark(END_OF_TIME));
                     self.frame(channel, frame, now_ms, &mut alignment, (&mut merge, &mut silence), &mut answered)?;
-                    // The channel of a stopped task has no end of time: a later run continues with its rows.
+                    // Only the end-of-time watermark ends an input. A stopped task does not send it, because a later
+                    // run resumes its rows.
                     if is_over
                         && let Some(input) = unread[channel].take()
                         && !unread.contains(&Some(input))
@@ -100,8 +101,8 @@ impl GatedTask {
         Ok(answered)
     }
 
-    /// After the last input: answers for checkpoints until cancelled. No barrier will come any more, so a trigger is
-    /// answered directly; the tasks below have had this one's `End`.
+    /// Takes part in checkpoints after the last input has ended, until cancelled. No more barriers arrive and
+    /// downstream tasks have received `End`, so a trigger causes a snapshot directly.
     fn linger(self, answered: Answered) -> Exit {
         let GatedTask { mut root, gate, events, .. } = self;
         linger(&gate, answered, &mut |act| match act {
@@ -155,18 +156,18 @@ impl GatedTask {
                 return self.aligned(step, now_ms, answered);
             }
             Frame::End => {
-                // The end of time came as a watermark before, and a channel that is there holds nothing back. One that was
-                // stopped holds event time where it is: a later run goes on with its rows, and were its windows to fire
-                // because the other channels are still read for a moment, those rows would be late.
+                // `End` does not change the watermark. A finished channel has already sent the end of time. A stopped
+                // channel keeps holding event time, because a later run resumes its rows, which would be late if
+                // windows fired while the other channels are still being read.
                 let step = alignment.on_end(channel);
                 return self.aligned(step, now_ms, answered);
             }
         };
         match change {
             Change::None => {}
-            // To be waited for, and nothing that an operator could act on.
+            // This only announces rows: forward it downstream without calling the operators.
             Change::Advanced(i64::MIN) => return self.root.outputs.announce(),
-            // Operators learn the last event time of all inputs, whichever of them ends first.
+            // Before the end of time, send the highest watermark of all inputs, whichever of them ends first.
             Change::Advanced(END_OF_TIME) => {
                 lead.into_iter().chain([END_OF_TIME]).try_for_each(|time| self.root.on_watermark(time, now_ms))?
             }
@@ -183,7 +184,7 @@ impl GatedTask {
         let Step::Snapshot(epoch) = step else { return Ok(()) };
         checkpoint_passed(epoch.0, Counter::Alignment);
         let mut nodes = Vec::new();
-        // A newer barrier overtakes, so the aligned one is the newest.
+        // A newer barrier supersedes older ones, so the aligned barrier is the newest that has arrived.
         let barrier = Barrier { epoch, completed: answered.completed, generation: answered.arrived.1 };
         self.root.on_barrier(barrier, now_ms, &mut nodes)?;
         checkpoint_passed(epoch.0, Counter::Snapshot);
@@ -204,11 +205,11 @@ impl GatedTask {
     }
 }
 
-/// The channels that have not sent a frame yet.
+/// Tracks the input channels that have not sent a frame yet.
 struct Silent {
-    /// By channel; empty when all have sent one.
+    /// For each channel, whether its first frame is still missing; empty once all have sent one.
     left: Vec<bool>,
-    /// A channel has sent more than its end.
+    /// Whether any channel's first frame was something other than its end.
     rows: bool,
 }
 
@@ -217,7 +218,7 @@ impl Silent {
         Silent { left: vec![true; channels], rows: false }
     }
 
-    /// Whether all channels have now sent a frame, and the tasks downstream are to be told that rows may come.
+    /// Records a frame. Returns true if all channels have now sent one and rows must be announced downstream.
     fn hear(&mut self, channel: usize, frame: &Frame) -> bool {
         if !self.left.get_mut(channel).is_some_and(std::mem::take) {
             return false;
@@ -236,12 +237,11 @@ impl Silent {
     }
 }
 
-/// For each channel when it became idle, by this machine's clock. None: the channel was never idle, or the time does
-/// not matter.
+/// The local time at which each input channel became idle. None if it never was idle or the time does not matter.
 struct Silence(Vec<Option<i64>>);
 
 impl Silence {
-    /// How long all channels that were ever idle have been idle.
+    /// The time since the most recent channel became idle.
     fn ms(&self, now_ms: i64) -> Option<u64> {
         let last = self.0.iter().flatten().max()?;
         Some(now_ms.saturating_sub(*last).max(0) as u64)
@@ -261,7 +261,7 @@ mod tests {
     use ef_proto::ids::{OperatorId, SubtaskId};
     use std::sync::{Arc, Mutex};
 
-    /// Keeps the event times that it hears of: a millisecond before each watermark.
+    /// An operator that records the watermarks it receives, which are one millisecond before those on the channels.
     struct Hears(Arc<Mutex<Vec<i64>>>);
 
     impl Operator for Hears {
@@ -275,7 +275,7 @@ mod tests {
         }
     }
 
-    /// The event times that a task of two channels comes to.
+    /// Feeds frames to a task with two channels, and returns the watermarks that its operator received.
     fn heard(waits: bool, frames: &[(usize, Frame)]) -> Vec<i64> {
         let gate = gate::<Control>(2, 1 << 20);
         let senders = [gate.sender(0), gate.sender(1)];
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn channel_that_was_stopped_holds_event_time_and_one_at_the_end_of_time_does_not() {
+    fn stopped_channel_holds_event_time_and_finished_channel_does_not() {
         let mark = Frame::Watermark;
         let stopped = [(0, mark(10)), (1, mark(7)), (0, Frame::End), (1, mark(50)), (1, Frame::End)];
         let times = heard(false, &stopped);
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn channel_without_rows_holds_back_no_event_time_of_those_that_wait_for_its_first_word() {
+    fn empty_channel_does_not_hold_back_a_task_that_waits_for_first_frames() {
         let mark = Frame::Watermark;
         let mut frames =
             vec![(0, mark(i64::MIN)), (0, mark(10)), (0, mark(20)), (1, mark(END_OF_TIME)), (1, Frame::End)];

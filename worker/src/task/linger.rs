@@ -1,5 +1,5 @@
-//! What every task does for checkpoints besides processing rows: it passes control messages to its operators, and
-//! takes part in checkpoints after its inputs have ended.
+//! Checkpoint handling shared by all tasks: passing control messages to operators, and taking part in checkpoints after
+//! the inputs have ended.
 
 use super::node::Node;
 use super::{Control, Events, Exit, NodeSnapshot, Run, TaskEvent};
@@ -8,8 +8,7 @@ use crate::exchange::{Gate, Received};
 use ef_proto::ids::{Epoch, SubtaskId};
 use std::time::Duration;
 
-/// The last checkpoint that was triggered, the last one that the task has made a snapshot for, and the last one that
-/// is known to be complete.
+/// A task's checkpoint progress: the last epochs that were triggered, snapshotted and known to be complete.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Answered {
     pub triggered: Epoch,
@@ -25,7 +24,7 @@ impl Answered {
     }
 }
 
-/// Err only if the agent has ended, which means that the process is ending.
+/// Sends an event to the agent. Fails only if the agent has ended, which means that the process is exiting.
 pub(super) fn send(events: &Events, event: TaskEvent) -> Run {
     events.blocking_send(event).map_err(|_| Exit::Cancelled)
 }
@@ -41,7 +40,7 @@ pub(super) fn control(node: &mut Node, message: &Control, events: &Events) -> Ru
         Control::Uploaded { subtask, sequence, files } if node.subtask == *subtask => {
             node.uploaded(*sequence, files.clone());
         }
-        // Listed, so that the compiler reports new messages here. These are for the task, not for its operators.
+        // These messages are for the task, not its operators. They are listed so that the compiler flags new variants.
         Control::Uploaded { .. } | Control::Trigger(..) | Control::Stop { .. } | Control::Cancel => {}
     }
     Ok(())
@@ -80,7 +79,7 @@ pub(super) enum Linger {
     Control(Control),
     Snapshot(Epoch),
     Failed(Error),
-    /// Time to check whether sinks have published.
+    /// A timer tick, to check whether sinks have published.
     Clock,
 }
 

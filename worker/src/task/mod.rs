@@ -1,7 +1,7 @@
-//! One task: a tree of fused operators on its own thread, from a source or a gate to sinks and exchanges.
+//! A task: a tree of fused operators on its own thread, from a source or an input gate to sinks and exchanges.
 //!
-//! It reads, aligns barriers, runs the operators and sends their rows; at a barrier it makes a snapshot and passes the
-//! barrier on. A task is driven by frames and by [`Control`] messages, and answers with [`TaskEvent`]s. It has no
+//! It reads input, aligns barriers, runs the operators and sends their rows. At a barrier it takes a snapshot and
+//! forwards the barrier. A task is driven by frames and [`Control`] messages, and reports [`TaskEvent`]s. It has no
 //! access to the network or the object store.
 
 mod event_time;
@@ -24,16 +24,16 @@ use ef_proto::checkpoint::{Contents, StateFile};
 use ef_proto::ids::{Epoch, OperatorId, SubtaskId};
 use std::sync::Arc;
 
-/// Milliseconds since the epoch.
+/// A task's processing-time clock, in milliseconds since the Unix epoch.
 pub type Clock = Arc<dyn Fn() -> i64 + Send + Sync>;
 
 /// A message from the agent to a task.
 #[derive(Clone, Debug)]
 pub enum Control {
-    /// A checkpoint starts: sources send its barrier, and tasks whose inputs have ended make a snapshot at once.
-    /// The number is the generation of models for the rows behind the barrier.
+    /// Starts a checkpoint: sources emit its barrier, and tasks whose inputs have ended snapshot at once. The number is
+    /// the generation of models for the rows after the barrier.
     Trigger(Epoch, u32),
-    /// The epoch is recorded: sinks publish, and stores may reuse its files.
+    /// The checkpoint has completed: sinks publish, and stores may reuse its files.
     Complete(Epoch),
     Abort(Epoch),
     /// The files of a snapshot were uploaded under these names.
@@ -78,12 +78,12 @@ pub struct NodeSnapshot {
     pub subtask: SubtaskId,
     pub blob: Vec<u8>,
     pub staged: Option<Staged>,
-    /// None: the operator has no state that the user could miss.
+    /// A summary of the state for users. None if the operator has no state worth reporting.
     pub contents: Option<Contents>,
 }
 
-/// The channel for a task's events. It is bounded: a task waits if the agent does not keep up. It closes when the
-/// last task has ended.
+/// The sender of a task's events to its agent. The channel is bounded, so a task blocks if the agent falls behind, and
+/// it closes when the last task has ended.
 pub type Events = tokio::sync::mpsc::Sender<TaskEvent>;
 
 /// Why a task ended early: it was cancelled, or has failed.
@@ -93,5 +93,5 @@ pub enum Exit {
     Failed(OperatorId, Error),
 }
 
-/// The result of a step of a task. Err: the task ends.
+/// The result of one step of a task. An error ends the task.
 type Run<T = ()> = Result<T, Exit>;

@@ -1,5 +1,5 @@
-//! An operator in a task's tree, with its store and its outputs. It passes batches, watermarks, barriers and the end
-//! through the operator, and then to the operators downstream.
+//! A node of a task's operator tree: an operator with its store and outputs. It passes batches, watermarks, barriers
+//! and the end of input through the operator and then downstream.
 
 use super::outputs::{Below, Outputs};
 use super::{Control, Exit, NodeSnapshot, Run};
@@ -31,17 +31,17 @@ pub struct Node {
     pub body: Body,
     pub store: Box<dyn Store>,
     pub outputs: Outputs,
-    /// Memory limit of this operator in bytes. Above it, it moves state to disk (Disk) or fails (Memory).
+    /// The operator's memory limit in bytes. Above it, the operator spills (disk store) or fails (memory store).
     pub memory_share: usize,
     /// Bytes that new rows may add to the state before it is measured again.
     room: usize,
-    /// `store` has the operator's state ([`ef_proto::plan::OperatorKind::has_state`]).
+    /// Whether the operator has keyed state in `store` ([`ef_proto::plan::OperatorKind::has_state`]).
     keyed: bool,
-    /// The end of time has passed, and all inputs have ended: the state is not needed any more.
+    /// Whether all inputs have ended at the end of time, so that the state is no longer needed.
     over: bool,
     /// Set when the task is cancelled.
     cancelled: Arc<AtomicBool>,
-    /// For a sink: the epoch up to which it must publish, until it has reported that.
+    /// For a sink: the epoch up to which it must publish. Cleared once it has reported that it did.
     to_publish: Option<Epoch>,
     /// Snapshots of unfinished checkpoints: the epoch, and the store's sequence number.
     unconfirmed: VecDeque<(Epoch, u64)>,
@@ -77,8 +77,8 @@ impl Node {
         self
     }
 
-    /// For a sink restored from checkpoint `epoch`: it must publish what that checkpoint staged. On a remote target
-    /// this can end long after the start.
+    /// Sets the checkpoint from which a sink was restored, whose staged rows it must publish. With a remote target that
+    /// can finish long after the start.
     pub fn restored(mut self, epoch: Option<Epoch>) -> Node {
         self.to_publish = epoch;
         self
@@ -132,13 +132,13 @@ impl Node {
             count_written(sink.as_ref(), &self.outputs.metrics);
             return written.map_err(|e| self.sink_failed(e));
         }
-        // Large texts may be stored whole.
+        // Include the batch's size, because large strings may be stored completely.
         let growth = batch.num_rows() * STATE_ROW_BYTES + batch.get_array_memory_size();
         self.call(now_ms, |operator, scope| operator.on_batch(input, batch, scope))?;
         self.check_memory(growth)
     }
 
-    /// The watermark of the input.
+    /// Handles a watermark from the input.
     pub fn on_watermark(&mut self, watermark: i64, now_ms: i64) -> Run {
         let mut reached = i64::MIN;
         while let Body::Operator(operator) = &self.body
@@ -162,7 +162,7 @@ impl Node {
         self.outputs.watermark(self.below(watermark))
     }
 
-    /// The watermark for the operators downstream: rows of this one may be older than its input's.
+    /// The watermark to send downstream, lowered because this operator's output may be older than its input.
     fn below(&self, watermark: i64) -> i64 {
         match &self.body {
             Body::Operator(operator) if watermark != END_OF_TIME => {
@@ -172,7 +172,7 @@ impl Node {
         }
     }
 
-    /// See [`crate::frame::Frame::Settled`].
+    /// Handles the notification that event time has settled; see [`crate::frame::Frame::Settled`].
     pub fn on_settled(&mut self, watermark: i64, now_ms: i64) -> Run {
         self.call(now_ms, |operator, scope| operator.on_settled(watermark, scope))?;
         self.outputs.settled(self.below(watermark))
@@ -184,8 +184,8 @@ impl Node {
         }
     }
 
-    /// The operators downstream will no longer wait for this one, so its buffered rows are sent first. `silent_ms`:
-    /// see [`crate::frame::Frame::Idle`].
+    /// Handles an idle input. Buffered rows are emitted first, because downstream operators will no longer wait for
+    /// this one. For `silent_ms` see [`crate::frame::Frame::Idle`].
     pub fn on_idle(&mut self, silent_ms: Option<u64>, now_ms: i64) -> Run {
         let watermark = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed);
         self.call(now_ms, |operator, scope| {
@@ -201,12 +201,12 @@ impl Node {
         self.outputs.idle(silent_ms)
     }
 
-    /// Calls only this operator; the task walks through the tree.
+    /// Handles a clock tick for this operator only; the task visits the rest of the tree.
     pub fn on_clock(&mut self, now_ms: i64) -> Run {
         match &mut self.body {
             Body::Sink(sink) => {
                 let clocked = sink.on_clock(now_ms);
-                // Also counts rows that are sent between batches.
+                // Update the metrics here too, because sinks also write between batches.
                 count_written(sink.as_ref(), &self.outputs.metrics);
                 clocked.map_err(|e| self.sink_failed(e))
             }
@@ -226,7 +226,7 @@ impl Node {
         self.outputs.barrier(barrier, into)
     }
 
-    /// A snapshot of this operator alone.
+    /// Takes a snapshot of this operator only.
     pub fn snapshot(&mut self, epoch: Epoch) -> Result<NodeSnapshot> {
         let (blob, staged) = match &mut self.body {
             Body::Sink(sink) => {
@@ -260,12 +260,12 @@ impl Node {
         match &self.body {
             Body::Operator(_) if self.over => Some(Contents::default()),
             Body::Operator(operator) => operator.contents().filter(|_| self.keyed),
-            // Rows that wait for the parent site.
+            // A sink's state is its backlog of rows for the parent site.
             Body::Sink(sink) => sink.backlog().map(|log| Contents { rows: log.rows, ..Contents::default() }),
         }
     }
 
-    /// `epoch` is recorded: later snapshots may reuse its files.
+    /// Confirms the snapshot of the completed checkpoint `epoch`, so that later snapshots may reuse its files.
     fn confirm(&mut self, epoch: Epoch) {
         while let Some((e, sequence)) = self.unconfirmed.pop_front_if(|(e, _)| *e <= epoch) {
             // An older snapshot whose checkpoint has not completed is dropped: its files must not be reused.
@@ -278,7 +278,7 @@ impl Node {
         }
     }
 
-    /// `epoch` is recorded: a sink publishes everything up to it, at once or soon.
+    /// Handles the completion of checkpoint `epoch`: a sink publishes everything up to it, now or in the background.
     pub fn complete(&mut self, epoch: Epoch) -> Run {
         self.confirm(epoch);
         if let Some(publisher) = self.publisher() {
@@ -292,7 +292,7 @@ impl Node {
         Ok(())
     }
 
-    /// The epoch up to which a sink has published, if it has reached the requested one since the last call.
+    /// Returns the requested epoch once the sink has published up to it; each request is reported once.
     pub fn published(&mut self) -> Run<Option<Epoch>> {
         let Some(wanted) = self.to_publish else { return Ok(None) };
         let published = match &mut self.body {
@@ -313,7 +313,7 @@ impl Node {
         }
     }
 
-    /// See [`Sink::wants_checkpoint`](crate::connector::Sink::wants_checkpoint).
+    /// Whether the sink requests a checkpoint; see [`Sink::wants_checkpoint`](crate::connector::Sink::wants_checkpoint).
     pub fn wants_checkpoint(&mut self) -> bool {
         match &mut self.body {
             Body::Sink(sink) => sink.wants_checkpoint(),
@@ -321,7 +321,7 @@ impl Node {
         }
     }
 
-    /// See [`Sink::lacks_room`](crate::connector::Sink::lacks_room).
+    /// Whether the sink is out of space; see [`Sink::lacks_room`](crate::connector::Sink::lacks_room).
     pub fn lacks_room(&mut self) -> Run<bool> {
         match &mut self.body {
             Body::Sink(sink) => sink.lacks_room().map_err(|e| self.sink_failed(e)),
@@ -329,7 +329,7 @@ impl Node {
         }
     }
 
-    /// The error of a sink. Cancelling a task interrupts its sinks, and the resulting errors are not failures.
+    /// Converts a sink's error to the task's exit. Cancelling a task interrupts its sinks, and those errors are not failures.
     pub(super) fn sink_failed(&self, error: Error) -> Exit {
         if self.cancelled.load(Ordering::Relaxed) { Exit::Cancelled } else { failed(self.subtask, &self.name, error) }
     }
@@ -347,7 +347,7 @@ impl Node {
     }
 
     pub fn on_end(&mut self, now_ms: i64) -> Run {
-        // The task of a stopped job ends without an end of time, and after the end it reads nothing.
+        // Flush buffered rows now: a stopped job's task gets no end-of-time watermark and reads nothing more.
         self.call(now_ms, |operator, scope| operator.before_barrier(scope))?;
         self.call(now_ms, |operator, scope| operator.on_end(scope))?;
         if let Body::Operator(operator) = &self.body {
@@ -373,8 +373,9 @@ impl Node {
         self.outputs.visit(each)
     }
 
-    /// Measuring takes time for each open window, and with many windows batches are small. So the state is measured
-    /// again when new rows may have doubled it, or have added a sixteenth of the limit if the state is close to it.
+    /// Enforces the memory limit. Measuring costs time per open window, and batches are small when there are many
+    /// windows. So state is measured again only when new rows may have doubled it or, near the limit, added a sixteenth
+    /// of the limit.
     fn check_memory(&mut self, growth: usize) -> Run {
         let Body::Operator(operator) = &mut self.body else { return Ok(()) };
         if !self.keyed {
@@ -406,7 +407,7 @@ impl Node {
     }
 }
 
-/// The last millisecond that no further row can have.
+/// Converts a channel watermark to an operator's: the last millisecond that no further on-time row can have.
 fn passed(watermark: i64) -> i64 {
     if watermark == END_OF_TIME { END_OF_TIME } else { watermark.saturating_sub(1) }
 }
@@ -425,18 +426,18 @@ fn count_dropped(operator: &dyn Operator, metrics: &OperatorMetrics) {
     metrics.set(Counter::LateRows, late_rows);
     metrics.set(Counter::NullTimeRows, null_time_rows);
     if let Some(first) = first_late {
-        // As people know event time.
+        // Add one to get the watermark as users see it in SQL.
         let event_time_ms = first.event_time_ms.saturating_add(1);
         metrics.first_late.get_or_init(|| LateRow { event_time_ms, ..first });
     }
 }
 
-/// Adds the operator's name to the message.
+/// Creates a failure exit, with the operator's name added to the error message.
 pub(super) fn failed(subtask: SubtaskId, name: &str, error: Error) -> Exit {
     Exit::Failed(subtask.operator, Error::new(error.code, format!("in {name}: {}", error.message)))
 }
 
-/// As [`failed`], for rows that could not be sent. The error of an operator downstream already has its name.
+/// Like [`failed`], for an error while emitting rows. A downstream operator's error already has that operator's name.
 pub(super) fn named(subtask: SubtaskId, name: &str, exit: Exit) -> Exit {
     match exit {
         Exit::Failed(operator, error) if operator == subtask.operator => failed(subtask, name, error),

@@ -17,17 +17,17 @@ use std::sync::atomic::Ordering;
 
 type Channel = AnyChannel<super::Control>;
 
-/// The sending side of one edge.
+/// The sending side of one edge between tasks, with its partitioning.
 pub enum ExchangeOutput {
     /// From subtask i to subtask i, or from all to one.
     One(Channel),
     Hash(Partitioner, Vec<Channel>),
-    /// Each batch goes to the next subtask in turn.
+    /// Round-robin: each batch is sent to the next subtask.
     Rebalance {
         next: usize,
         channels: Vec<Channel>,
     },
-    /// To every subtask.
+    /// Broadcast to every subtask.
     All(Vec<Channel>),
 }
 
@@ -47,7 +47,7 @@ pub struct Outputs {
     pub operator: OperatorId,
     pub outs: Vec<Out>,
     pub metrics: Arc<OperatorMetrics>,
-    /// Processing clock of the batch being handled.
+    /// The processing time of the batch being handled.
     pub now_ms: i64,
 }
 
@@ -86,13 +86,13 @@ impl ExchangeOutput {
     }
 }
 
-/// The error for code that does not know [`Exit`]. The exit itself is stored beside it.
+/// A placeholder error for code that cannot return an [`Exit`]. The real exit reason is stored separately.
 fn ended() -> Error {
-    Error::new(Code::Unavailable, "the tasks below take no more rows")
+    Error::new(Code::Unavailable, "the downstream tasks accept no more rows")
 }
 
-/// The outputs during one call of an operator. The operator only sees an error if its rows cannot be sent; `exit` has
-/// the reason.
+/// Collects an operator's output during one call. If rows cannot be sent, the operator sees only a placeholder error,
+/// and `exit` has the reason.
 pub(super) struct Below<'a> {
     pub outputs: &'a mut Outputs,
     pub exit: Option<Exit>,
@@ -108,7 +108,7 @@ impl Emit for Below<'_> {
 }
 
 impl Exit {
-    /// If the receiving task was cancelled first, this one has not failed.
+    /// Converts a send error to an exit. A closed channel means that the receiver was cancelled, which is not a failure.
     fn of(operator: OperatorId, error: SendError) -> Exit {
         match error {
             SendError::Closed => Exit::Cancelled,
@@ -169,8 +169,7 @@ impl Outputs {
         Ok(())
     }
 
-    /// Tells the tasks downstream that rows will come, before the first one does: see
-    /// [`super::gated::GatedTask::waits`].
+    /// Announces to downstream tasks that rows will follow; see [`super::gated::GatedTask::waits`].
     pub fn announce(&mut self) -> Run {
         self.metrics.is_idle.store(false, Ordering::Relaxed);
         self.each(&Frame::Watermark(i64::MIN), &mut |child| child.outputs.announce())
@@ -182,13 +181,13 @@ impl Outputs {
         self.each(&Frame::Watermark(watermark), &mut |child| child.on_watermark(watermark, now_ms))
     }
 
-    /// See [`Frame::Settled`].
+    /// Notifies downstream that event time has settled; see [`Frame::Settled`].
     pub fn settled(&mut self, watermark: i64) -> Run {
         let now_ms = self.now_ms;
         self.each(&Frame::Settled(watermark), &mut |child| child.on_settled(watermark, now_ms))
     }
 
-    /// `silent_ms`: see [`Frame::Idle`].
+    /// Notifies downstream that this output is idle. For `silent_ms` see [`Frame::Idle`].
     pub fn idle(&mut self, silent_ms: Option<u64>) -> Run {
         self.metrics.is_idle.store(true, Ordering::Relaxed);
         let now_ms = self.now_ms;

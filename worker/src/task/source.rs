@@ -1,5 +1,4 @@
-//! A task that reads a source: it polls the source, computes the table's columns, and sends rows and watermarks by
-//! their event time.
+//! A source task: it polls the source, computes the table's columns, and emits rows and event-time watermarks.
 
 use super::linger::{self, Answered, Linger, linger, send, snapshot_into, tell_ended, tell_published};
 use super::node::{failed, named};
@@ -27,7 +26,7 @@ pub struct SourceTask {
     pub subtask: SubtaskId,
     pub name: String,
     pub source: Box<dyn Source>,
-    /// A bug for tests of the checkers: stores the position that was read.
+    /// An injected bug for testing the checkers: records the read position, so that a restart skips the replay.
     pub bug: Option<(Positions, JobId)>,
     pub project: CalcProgram,
     pub event_time: EventTime,
@@ -35,20 +34,20 @@ pub struct SourceTask {
     pub gate: Gate<Control>,
     pub clock: Clock,
     pub events: Events,
-    /// The job was stopped, and this is a restart: nothing is read. With true, the open windows fire.
+    /// Set when a stopping job is restarted, so that nothing is read. True means drain: the open windows fire.
     pub stop: Option<bool>,
 }
 
 /// How often a source checks whether its sinks have space again.
 const HOLD: Duration = Duration::from_millis(10);
 
-/// How long a stopped source may take to read the rows that only this process has.
+/// How long a stopping source may take to read the rows that exist only in this process.
 const READ_OUT_MS: i64 = 5_000;
 
 enum Next {
     Go,
     Wait(u64),
-    /// A sink downstream has no space.
+    /// A downstream sink is out of space, so reading is paused.
     Hold,
     Ended,
 }
@@ -62,7 +61,7 @@ impl SourceTask {
         }
     }
 
-    /// Reads until the input ends or the job is stopped. True: the open windows are to fire.
+    /// Reads until the input ends or the job is stopped. Returns true if the open windows must fire.
     fn read(&mut self, answered: &mut Answered) -> Run<bool> {
         let gate = &self.gate;
         self.outputs.visit(&mut |node| {
@@ -78,9 +77,9 @@ impl SourceTask {
         let mut is_full = false;
         self.outputs.follow(self.event_time.start())?;
         let mut looks_ahead = self.event_time.looks_ahead();
-        // Since when the task only waits for the source, which had nothing to read.
+        // When the task started waiting because the source had nothing to read.
         let mut dry_since: Option<i64> = None;
-        // The job is being stopped: whether it drains, and the time limit for the source.
+        // Set once the job is being stopped: whether it drains, and the source's deadline.
         let mut stopping: Option<(bool, i64)> = None;
         loop {
             let message = if wait.is_zero() {
@@ -157,7 +156,7 @@ impl SourceTask {
         failed(self.subtask, &self.name, error)
     }
 
-    /// True: the source has looked through its input.
+    /// Pre-scans part of the input, and returns true when the scan is complete.
     fn look_ahead(&mut self, now_ms: i64) -> Run<bool> {
         self.event_time.look_ahead(self.source.as_mut(), now_ms).map_err(|e| self.fail(e))
     }
@@ -196,8 +195,7 @@ impl SourceTask {
         })
     }
 
-    /// The rows of a batch with all columns of the table; None if the batch is empty. Undecodable rows go to the error
-    /// table.
+    /// Computes all table columns for a batch; None if it is empty. Undecodable rows are sent to the error table.
     fn rows(&mut self, batch: &mut SourceBatch, now_ms: i64) -> Run<Option<RecordBatch>> {
         let metrics = &self.outputs.metrics;
         metrics.add(Counter::Bytes, batch.bytes);
@@ -234,7 +232,7 @@ impl SourceTask {
         below(&mut self.outputs, &message, &self.events)
     }
 
-    /// Copies the source's counters.
+    /// Copies the source's counters into the metrics.
     fn count(&self) {
         let metrics = &self.outputs.metrics;
         self.source.count(metrics);
@@ -252,7 +250,7 @@ impl SourceTask {
         tell_ended(&self.events, vec![self.subtask], |each| self.outputs.visit(each))
     }
 
-    /// Answers for checkpoints until the task is cancelled.
+    /// Takes part in checkpoints after the input has ended, until the task is cancelled.
     fn linger(self, answered: Answered) -> Exit {
         let SourceTask { subtask, name, mut source, mut outputs, event_time, gate, events, .. } = self;
         linger(&gate, answered, &mut |act| match act {
@@ -274,7 +272,7 @@ impl SourceTask {
     }
 }
 
-/// The place of the first undecodable row ([`ef_proto::plan::error_schema`]), and its error.
+/// Formats the location and error of the first undecodable row ([`ef_proto::plan::error_schema`]).
 fn first_error(errors: &RecordBatch) -> String {
     let text = |column: usize| errors.column(column).as_string_opt::<i32>().filter(|texts| texts.is_valid(0));
     let mut place = text(1).map_or_else(String::new, |file| file.value(0).to_string());

@@ -1,4 +1,4 @@
-//! What all changes leave are the first rows of each key, whatever comes in which order, and over restarts and spills.
+//! Tests that the materialized output is each key's top N, for any arrival order and across restarts and spills.
 
 use super::*;
 use crate::operator::testing::{Value, World, restart, rows_of, sorted};
@@ -38,7 +38,7 @@ fn naive(plan: &plan::TopN, table: &[Pair]) -> Vec<Vec<Value>> {
     table.iter().for_each(|(key, value)| groups.entry(*key).or_default().push(*value));
     let mut out = Vec::new();
     for (key, mut values) in groups {
-        // NULL is the least, and so the last from above.
+        // NULL is the smallest value, so it comes last in descending order.
         values.sort_unstable();
         if plan.order[0].descending {
             values.reverse();
@@ -67,7 +67,7 @@ fn left_over(batches: &[RecordBatch]) -> Vec<Vec<Value>> {
 }
 
 #[test]
-fn changes_leave_the_first_rows_of_each_key() {
+fn changelog_materializes_to_the_top_n_of_each_key() {
     for (seed, store) in (0..60).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let descending = rng.random_bool(0.5);
@@ -161,7 +161,7 @@ fn newest(time: Time, retracting: bool) -> TopN {
 }
 
 #[test]
-fn the_newest_row_is_the_last_one_of_those_with_its_time() {
+fn newest_row_is_the_last_arrival_among_equal_times() {
     for (seed, store) in (0..60).flat_map(|seed| [(seed, Kind::Memory), (seed, Kind::Disk)]) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let time = if rng.random_bool(0.5) { Time::Event { column: 1 } } else { Time::Processing };
@@ -189,7 +189,7 @@ fn the_newest_row_is_the_last_one_of_those_with_its_time() {
 }
 
 #[test]
-fn when_the_newest_row_is_taken_back_the_one_before_it_counts() {
+fn retracting_the_newest_row_restores_the_previous_one() {
     let (mut top, mut world) = (newest(Time::Processing, true), World::new(Kind::Memory));
     let mut step = |row: (i64, i64, i64), retracts: bool| {
         top.on_batch(0, timed(&[row], Some(retracts)), &mut world.scope()).expect("ranked");
@@ -214,7 +214,7 @@ fn events_that_come_twice_count_once() {
         let (mut top, mut world) = (make(), World::new(store));
         top.restore(&mut world.store, &[]).expect("a fresh start");
         let steps = [((1, 9, 1), false, Some(1)), ((1, 9, 1), true, None), ((1, 3, 2), false, Some(2))];
-        // The reader begins again at the first event, and at the second one.
+        // The source replays from the first event, and again from the second.
         for (row, retracts, left) in [&steps[..], &steps, &steps[1..]].concat() {
             top.on_batch(0, timed(&[row], Some(retracts)), &mut world.scope()).expect("ranked");
             let rows: Vec<Value> = left_over(&world.sink.main).into_iter().map(|row| row[2].clone()).collect();

@@ -1,9 +1,9 @@
-//! What a window aggregate keeps of itself in a checkpoint beside its slices: version, progress, rows arrived, words of a
-//! set of key groups; then of each slice end, start and the key groups in which the store holds something of it. All in 8
-//! bytes, little endian, but for the version.
+//! A window aggregate's non-keyed checkpoint state: version, progress, the number of rows received, and the length of a
+//! key group set in words; then for each slice its end, its start and the key groups in which the store has entries for
+//! it. All fields except the version are 8 bytes, little endian.
 //!
-//! Version 3 has the windows that came out in a pause before that: how many, then end and start of each. It is written only
-//! where there are any.
+//! Version 3 first lists the windows that fired early while the input was idle: their count, then each end and start.
+//! It is written only if there are such windows.
 
 use super::pane::{Pane, Span};
 use crate::error::{Error, Result};
@@ -19,7 +19,7 @@ pub struct Blob {
     pub progress: i64,
     pub arrived: u64,
     pub shown: BTreeSet<Span>,
-    /// Those in the key groups asked for.
+    /// Each slice with its stored key groups, limited to the requested range.
     pub slices: Vec<(Span, GroupSet)>,
 }
 

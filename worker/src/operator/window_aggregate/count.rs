@@ -1,10 +1,10 @@
-//! How many windows are open, and for how many keys: what people lose who change their text. Each checkpoint counts them.
+//! Counts the open windows and their keys at each checkpoint, to show users what state a new revision would drop.
 
 use super::{Span, WindowAggregate};
 use ef_proto::checkpoint::Contents;
 
-/// So many windows are told apart, each with its key. That takes half a millisecond; where more are open, the largest slice says
-/// how many keys there are at least.
+/// The maximum number of (key, window) pairs to count exactly, which takes half a millisecond. Beyond that, the largest
+/// slice gives a lower bound on the number of keys.
 const TOLD_APART: usize = 1 << 14;
 
 impl WindowAggregate {
@@ -26,7 +26,7 @@ impl WindowAggregate {
         Contents { windows, keys: open.len() as u64, rows: 0, at_least }
     }
 
-    /// The hash of the key, and (end, start), of each window that is still to come out. None: there are too many.
+    /// The key hash and (end, start) of each window that has not been emitted yet. None if there are too many.
     fn open_windows(&self) -> Option<Vec<(u64, Span)>> {
         let mut open = Vec::new();
         for (span, pane) in self.panes.iter().filter(|(_, pane)| !pane.keys.is_empty()) {
@@ -40,7 +40,7 @@ impl WindowAggregate {
         Some(open)
     }
 
-    /// Those that a slice belongs to and that have not ended.
+    /// The windows that contain this slice and have not fired yet.
     fn windows_of(&self, span: Span) -> impl Iterator<Item = Span> {
         let (slicer, last) = (self.slicer, self.last_end(span));
         let start = move |end| slicer.map_or(span.1, |slicer| slicer.window_start(end));

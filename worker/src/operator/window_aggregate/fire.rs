@@ -1,4 +1,4 @@
-//! The way of windows out: a window is put together from its slices, and those that no later one needs go.
+//! Fires windows: merges a window's slices, emits the result and drops the slices that no later window needs.
 
 use super::pane::{Pane, Span};
 use super::{SPARE, WindowAggregate};
@@ -18,7 +18,7 @@ impl WindowAggregate {
         Ok(())
     }
 
-    /// Answers with the end of the last of them.
+    /// Fires the windows that have ended by `time`, and returns the end of the last one.
     pub(super) fn fire_ended(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<Option<i64>> {
         let mut last = None;
         while let Some(span) = self.panes.first_key_value().map(|(span, _)| *span) {
@@ -53,7 +53,7 @@ impl WindowAggregate {
         self.drop_slices(first, end, scope)
     }
 
-    /// Emits a window from its slices, which stay.
+    /// Emits a window from its slices without dropping them.
     pub(super) fn emit_slices(&mut self, window: Span, scope: &mut Scope<'_>) -> Result<()> {
         let (spans, (end, start)) = (self.slices(window), window);
         for span in &spans {
@@ -74,7 +74,7 @@ impl WindowAggregate {
         Ok(())
     }
 
-    /// Drops what no window after this one needs. The slices of a window are the first ones there are.
+    /// Drops the slices that no later window needs. This window's slices are always the oldest ones.
     fn drop_slices(&mut self, first: Span, end: i64, scope: &mut Scope<'_>) -> Result<()> {
         while let Some(entry) = self.panes.first_entry() {
             let span = *entry.key();
@@ -92,7 +92,7 @@ impl WindowAggregate {
         Ok(())
     }
 
-    /// A slice that has been taken out, and is whole.
+    /// Deletes a removed, fully loaded slice from the store, and keeps its pane for reuse.
     fn forget(&mut self, mut pane: Pane, span: Span, scope: &mut Scope<'_>) -> Result<()> {
         if self.disk {
             pane.delete(span, self.max_parallelism, scope.store)?;
@@ -122,19 +122,19 @@ impl WindowAggregate {
         Ok(())
     }
 
-    /// A window's start or end.
+    /// Builds a `window_start` or `window_end` column.
     fn bound(&self, time: i64, rows: usize) -> ArrayRef {
         let array = TimestampMillisecondArray::from(vec![time; rows]);
         Arc::new(if self.plan.ltz && self.plan.zone.is_none() { array.with_timezone("UTC") } else { array })
     }
 
-    /// A window's time attribute.
+    /// Builds a `window_time` column.
     fn instant(&self, time: i64, rows: usize) -> ArrayRef {
         let array = TimestampMillisecondArray::from(vec![self.wall.instant(time); rows]);
         Arc::new(if self.plan.ltz { array.with_timezone("UTC") } else { array })
     }
 
-    /// Passes slices up to `until` on as partial results.
+    /// Emits the slices up to `until` as partial results.
     pub(super) fn flush(&mut self, until: i64, scope: &mut Scope<'_>) -> Result<()> {
         while let Some(entry) = self.panes.first_entry() {
             let span = *entry.key();
@@ -149,7 +149,7 @@ impl WindowAggregate {
             for groups in all.chunks(BATCH_ROWS) {
                 let mut columns = pane.keys.export(groups)?;
                 columns.extend(pane.accumulators.states(groups)?);
-                // In front of the number of rows.
+                // Insert `slice_end` before the last column, the row count.
                 let slice_end = Int64Array::from(vec![span.0; groups.len()]);
                 columns.insert(columns.len() - 1, Arc::new(slice_end));
                 scope.emit(&self.schema, columns, "partial results")?;

@@ -1,5 +1,5 @@
-//! What the slices of one window make together. Its keys stay from window to window, and each slice remembers where
-//! its groups are here: windows that share slices merge cells, not keys.
+//! Merges the slices of one window. The key table is reused across windows and each slice caches its groups' indexes in
+//! it, so overlapping windows merge accumulators without hashing keys again.
 
 use super::pane::{Pane, Span};
 use crate::error::Result;
@@ -9,13 +9,13 @@ use ef_proto::plan::Aggregate;
 use ef_proto::schema::DataType;
 use std::collections::BTreeMap;
 
-/// Keys that may stay although no slice has them any more.
+/// The number of keys that may stay in the table although no slice has them any more.
 const STALE: usize = 1 << 10;
 
 pub struct Merged {
     pub keys: KeyTable,
     pub accumulators: Accumulators,
-    /// The window in which a group last had rows, counted from 1.
+    /// For each group, the number (from 1) of the last merged window in which it had rows.
     seen: Vec<u64>,
     windows: u64,
 }
@@ -30,7 +30,7 @@ impl Merged {
         })
     }
 
-    /// Merges the slices `spans`; answers with the groups that have rows in them.
+    /// Merges the slices `spans` and returns the groups that have rows in them.
     pub fn merge(&mut self, panes: &mut BTreeMap<Span, Pane>, spans: &[Span]) -> Result<Vec<u32>> {
         self.windows += 1;
         self.accumulators.clear();
@@ -56,7 +56,7 @@ impl Merged {
         Ok(all.filter(|group| self.seen[*group as usize] == self.windows).collect())
     }
 
-    /// Forgets the keys, once most of them are gone from the slices: only `live` were in the last window.
+    /// Clears the key table once most of its keys are stale. `live` is the number of keys in the last window.
     pub fn tidy(&mut self, live: usize, panes: &mut BTreeMap<Span, Pane>) {
         if self.keys.bound() > 2 * live + STALE {
             self.keys.clear();

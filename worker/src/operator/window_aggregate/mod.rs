@@ -1,12 +1,12 @@
-//! Grouped aggregation per window. Rows go to one slice; when the watermark passes the last millisecond of a
-//! window, its slices are merged per key and leave once, in order of window end.
+//! Window aggregation by key. Each row is added to one slice. When the watermark passes a window's last millisecond,
+//! its slices are merged per key and emitted once, in order of window end.
 //!
-//! A row is late iff the last window of its slice has fired; until then it still counts for the open ones. Late
-//! rows are counted and, where a late output is planned, passed on untouched. A jump of the watermark costs only the
-//! windows that have rows.
+//! A row is late exactly if the last window of its slice has fired; until then it counts for the open windows. Late
+//! rows are counted and, if a late output is planned, forwarded unchanged. A watermark jump costs work only for windows
+//! that have rows.
 //!
-//! At a site (`Phase::Slices`) no windows are merged: a slice leaves as partial results when the watermark passes its end.
-//! Rows that come for it later, and still belong to an open window, leave with the next watermark.
+//! At a site (`Phase::Slices`), windows are not merged: a slice is emitted as partial results when the watermark passes
+//! its end. Later rows for it that still belong to an open window are emitted with the next watermark.
 
 use super::{Operator, Scope, Untimely, key_types};
 use crate::error::{Code, Context, Error, Result};
@@ -36,14 +36,14 @@ use pane::{Pane, Span};
 use shown::Shown;
 use slicer::Slicer;
 
-/// A local aggregate holds no more than this before it passes its partial results on.
+/// A local aggregate flushes its partial results when it exceeds either limit.
 const LOCAL_GROUPS: usize = 1 << 16;
 const LOCAL_BYTES: usize = 8 << 20;
 
-/// Panes kept for reuse.
+/// The number of empty panes kept for reuse.
 const SPARE: usize = 16;
 
-/// The last of partial results: how many rows they are made of.
+/// The last aggregate of partial results: the number of input rows that they cover.
 pub const ROWS: Aggregate = Aggregate {
     own: None,
     function: AggregateFunction::Count,
@@ -54,13 +54,13 @@ pub const ROWS: Aggregate = Aggregate {
     ty: DataType::Int64,
 };
 
-/// The operator. See the module.
+/// The operator that aggregates TUMBLE, HOP, CUMULATE and attached windows by key.
 pub struct WindowAggregate {
     plan: plan::WindowAggregate,
     key_types: Vec<DataType>,
-    /// None for attached windows.
+    /// None for attached windows, whose bounds are input columns.
     slicer: Option<Slicer>,
-    /// What slices and `progress` are counted in.
+    /// Converts instants to the local time in which slices and `progress` are measured.
     wall: Wall,
     schema: SchemaRef,
     max_parallelism: u16,
@@ -72,12 +72,12 @@ pub struct WindowAggregate {
     progress: i64,
     watermark: i64,
     pause: Pause,
-    /// The input has just become idle.
+    /// Whether the input has just become idle.
     rests: bool,
     shown: Shown,
-    /// The processing clock, as far as windows follow it.
+    /// The current processing time, for processing-time windows.
     now: i64,
-    /// Rows so far: the number of the next one by arrival.
+    /// The number of rows received so far, which is the next arrival sequence number.
     arrived: u64,
     untimely: Untimely,
     disk: bool,
@@ -147,10 +147,10 @@ impl WindowAggregate {
         self.plan.time == Time::Processing
     }
 
-    /// The clock may be set back; windows do not reopen.
+    /// Advances processing time. Fired windows do not reopen if the clock jumps back.
     fn tick(&mut self, now_ms: i64) {
         if self.processing() {
-            // Clocks that change go back, too; those windows are open still.
+            // Local time may go back at a daylight saving change; the repeated hour's windows are still open.
             let now = if self.wall.is_local() { self.wall.of_row(now_ms) } else { self.now.max(now_ms) };
             self.now = now.max(self.progress.saturating_add(1));
         }
@@ -187,7 +187,7 @@ impl Operator for WindowAggregate {
                 self.flush(time, scope)
             }
             (_, false) => self.fire_until(self.wall.passed(watermark), scope),
-            // The clock decides, but a bounded input gets its last windows.
+            // Processing-time windows ignore watermarks, except to fire the last windows of a bounded input.
             (_, true) if watermark == END_OF_TIME => {
                 self.on_clock(scope)?;
                 self.fire_until(END_OF_TIME, scope)
@@ -220,7 +220,7 @@ impl Operator for WindowAggregate {
     }
 
     fn before_barrier(&mut self, scope: &mut Scope<'_>) -> Result<()> {
-        // The windows behind an idle input no longer wait for its slices.
+        // Flush the slices when the input becomes idle, because downstream windows no longer wait for it.
         let rests = std::mem::take(&mut self.rests);
         if self.plan.phase == Phase::Local || self.plan.phase == Phase::Slices && rests {
             self.flush(END_OF_TIME, scope)?;
@@ -229,7 +229,7 @@ impl Operator for WindowAggregate {
     }
 
     fn snapshot(&mut self, store: &mut dyn Store) -> Result<Vec<u8>> {
-        // A local aggregate has passed everything on: a job without a local phase may go on from here.
+        // A local aggregate has flushed everything and has no state, so a job without a local phase can restore this checkpoint.
         if self.plan.phase == Phase::Local {
             return Ok(Vec::new());
         }
@@ -245,7 +245,7 @@ impl Operator for WindowAggregate {
         let mut known: Option<(i64, BTreeSet<Span>)> = None;
         for blob in blobs.iter().filter(|blob| !blob.is_empty()) {
             let Blob { progress, arrived, shown, slices } = blob::parse(blob, &self.key_groups)?;
-            // What only some of the old subtasks have shown comes out again.
+            // A window that only some of the old subtasks fired early is emitted again.
             known = Some(match known {
                 Some((least, all)) => (least.min(progress), all.intersection(&shown).copied().collect()),
                 None => (progress, shown),
@@ -324,7 +324,7 @@ impl WindowAggregate {
     }
 }
 
-/// Ticks of a timestamp column in a millisecond.
+/// The number of a timestamp column's units in one millisecond.
 pub(super) fn per_milli(column: &ArrayRef) -> Result<i64> {
     match column.data_type() {
         Arrow::Timestamp(TimeUnit::Millisecond, _) => Ok(1),

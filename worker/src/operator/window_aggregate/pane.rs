@@ -1,11 +1,11 @@
-//! The keys and accumulators of one slice (or one attached window), and how they go to and come from the store:
-//! key group u16 BE, end and start i64 BE with flipped sign, the key's bytes → the accumulators' state.
+//! The keys and accumulators of one slice (or one attached window), and their storage. Store key: key group (u16 BE),
+//! end and start (i64 BE, sign flipped), the key's bytes. Value: the accumulator state.
 //!
-//! A slice knows in which key groups the store holds something of it, also after a restore. So taking it in costs one
-//! short scan for each of them (some 5 µs in RocksDB, and at least one entry comes of it), and no scan meets the
-//! remains of slices that went, which lie before it in every key group. What went is deleted key by key: each range
-//! that is deleted costs every later scan, until the next flush, so a thousand windows of a few keys would make them
-//! slower and slower. Only where a key group has many keys a range takes their place.
+//! A slice records the key groups in which the store has entries for it, even across a restore. So loading it costs one
+//! short scan per such key group (about 5 µs in RocksDB, each yielding at least one entry), and no scan crosses the
+//! tombstones of deleted slices, which precede it in every key group. Slices are deleted key by key, because each range
+//! deletion slows every later scan until the next flush, which would add up over many small windows. Range deletion is
+//! used only for key groups with many keys.
 
 use crate::error::{Error, Result};
 use crate::keys::{KeyTable, Selection};
@@ -18,31 +18,32 @@ use ef_proto::keys::key_group;
 use ef_proto::plan::Aggregate;
 use ef_proto::schema::DataType;
 
-/// Which slice: (end, start); sorted by end. A slice of a window TVF has its own start; attached windows differ there.
+/// Identifies a slice by (end, start), so that slices sort by end. The start matters only for attached windows, which
+/// may share an end.
 pub type Span = (i64, i64);
 
-/// Changed since the last put.
+/// Group flag: changed since it was last written to the store.
 const DIRTY: u8 = 1;
-/// Holds all that the store knows about the group.
+/// Group flag: the accumulators include everything that the store has for the group.
 const COMPLETE: u8 = 2;
-/// The store has an entry of the group.
+/// Group flag: the store has an entry for the group.
 const STORED: u8 = 4;
 
-/// Keys of a key group from which on they are deleted as one range.
+/// From this many keys on, a key group's entries are deleted as one range.
 const RANGE_KEYS: usize = 1024;
 
-/// Length of a store key before the user's key.
+/// The length of a store key's prefix, before the grouping key.
 pub const PREFIX: usize = 18;
 
 pub struct Pane {
     pub keys: KeyTable,
     pub accumulators: Accumulators,
-    /// Where the groups are in the operator's [`super::merged::Merged`]; of those that were merged so far.
+    /// The index in the operator's [`super::merged::Merged`] of each group that was merged so far.
     pub merged: Vec<u32>,
     flags: Vec<u8>,
-    /// The store may know more about this slice than the tables here.
+    /// Whether the store may hold state of this slice that is not in memory.
     pub spilled: bool,
-    /// Where the store holds something of this slice, or the last snapshot did.
+    /// The key groups in which the store, or the last snapshot, has entries for this slice.
     pub stored: GroupSet,
 }
 
@@ -76,7 +77,7 @@ impl Pane {
         })
     }
 
-    /// The groups of these rows, with room in the accumulators.
+    /// Looks up or creates the groups of these rows, and grows the accumulators to match.
     pub fn intern(
         &mut self,
         columns: &[ArrayRef],
@@ -110,7 +111,7 @@ impl Pane {
         self.stored.clear();
     }
 
-    /// Appends the group's key in the store; answers with its key group.
+    /// Appends the group's store key to `out` and returns its key group.
     fn store_key(&self, group: u32, span: Span, max_parallelism: u16, out: &mut Vec<u8>) -> u16 {
         let key_group = key_group(self.keys.hash_of(group), max_parallelism);
         prefix(key_group, span, out);
@@ -118,8 +119,8 @@ impl Pane {
         key_group
     }
 
-    /// Puts what changed. Over what was spilled, the store's part is taken in first. Into a memory store: all of it,
-    /// in any order.
+    /// Writes the changed groups to the store, first merging in any spilled state for them. A memory store gets all
+    /// groups, in any order.
     pub fn put(&mut self, span: Span, max_parallelism: u16, store: &mut dyn Store) -> Result<()> {
         self.grow_flags();
         let groups = 0..self.keys.bound() as u32;
@@ -162,14 +163,14 @@ impl Pane {
         Ok(())
     }
 
-    /// This slice with the empty tables of `fresh`: all of it is in the store. The old tables are given back and not
-    /// kept for what comes, or nothing would have been gained.
+    /// Marks the slice as spilled and replaces its tables with the empty ones of `fresh`. The old tables are dropped
+    /// rather than reused, to free their memory.
     pub fn spilled(&mut self, fresh: Pane) {
         let stored = std::mem::take(&mut self.stored);
         *self = Pane { spilled: true, stored, ..fresh };
     }
 
-    /// Takes in what the store holds of this slice.
+    /// Loads the slice's spilled state, and returns its highest arrival sequence number.
     pub fn unspill(&mut self, span: Span, store: &mut dyn Store) -> Result<u64> {
         if !self.spilled {
             return Ok(0);
@@ -194,9 +195,9 @@ impl Pane {
         Ok(latest)
     }
 
-    /// Deletes the slice from the store, whose keys are all in the table.
+    /// Deletes the slice from the store. All its keys must be in memory.
     pub fn delete(&self, span: Span, max_parallelism: u16, store: &mut dyn Store) -> Result<()> {
-        assert!(!self.spilled, "a slice is taken in before it goes");
+        assert!(!self.spilled, "a slice is loaded before it is deleted");
         let mut keys = StoreKeys::with_common(2..PREFIX);
         for (group, flags) in self.flags.iter().enumerate() {
             if flags & STORED != 0 {
@@ -219,7 +220,7 @@ impl Pane {
         Ok(())
     }
 
-    /// Merges entries of the store (user's key, state) into the groups that do not know them yet.
+    /// Merges store entries (grouping key, state) into the groups that do not include them yet.
     pub fn take_in(&mut self, entries: &[(Vec<u8>, Vec<u8>)]) -> Result<u64> {
         if entries.is_empty() {
             return Ok(0);
@@ -244,13 +245,13 @@ impl Pane {
     }
 }
 
-/// The store's range of one slice in one key group.
+/// Computes the store key range of one slice in one key group.
 pub fn range(group: u16, span: Span, from: &mut Vec<u8>, to: &mut Vec<u8>) {
     from.clear();
     prefix(group, span, from);
     to.clear();
     to.extend_from_slice(from);
-    // The next prefix: add one at the end.
+    // The range ends at the next prefix: increment the last byte, with carry.
     for byte in to.iter_mut().rev() {
         let (next, carry) = byte.overflowing_add(1);
         *byte = next;

@@ -1,4 +1,4 @@
-//! The way of rows into slices: which slice a row belongs to, which rows are late, and what a slice takes in.
+//! Assigns rows to slices, detects late rows and adds the others to their slices' accumulators.
 
 use super::pane::Span;
 use super::{Scratch, WindowAggregate, per_milli};
@@ -20,7 +20,8 @@ impl WindowAggregate {
     }
 
     fn is_late(&self, span: Span) -> bool {
-        // Attached windows by the clock were complete before they came: they wait for the next tick.
+        // Attached processing-time windows have always ended before their rows arrive, so the rows are not late and
+        // fire at the next tick.
         if self.processing() && self.slicer.is_none() {
             return false;
         }
@@ -42,7 +43,7 @@ impl WindowAggregate {
         spans.clear();
         order.clear();
         let mut late = Vec::new();
-        // The slice of the row before, and what became of it: rows come mostly in order.
+        // Cache the previous row's slice and its status: rows arrive mostly in order.
         let mut last: Option<(Span, bool, bool)> = None;
         let mut place = |this: &mut Self, row: usize, span: Span, weight: u64| {
             let (is_late, in_window) = match last {
@@ -139,8 +140,8 @@ impl WindowAggregate {
             let span = scratch.spans[0];
             return self.add_slice(span, batch.columns(), &keys, Selection::All(batch.num_rows()), first);
         }
-        // Rows of several slices: sort them by slice (stable), take the argument columns once in that order, and
-        // give every slice its stretch.
+        // The rows span several slices: stable-sort them by slice, reorder the argument columns once, and give each
+        // slice its range.
         let mut distinct: Vec<Span> = Vec::new();
         for span in &scratch.spans {
             if distinct.last() != Some(span) && !distinct.contains(span) {
@@ -185,7 +186,7 @@ impl WindowAggregate {
         Ok(())
     }
 
-    /// The columns beyond the keys that `add_slice` reads.
+    /// The non-key columns that `add_slice` reads.
     fn read_columns(&self, batch: &RecordBatch) -> Vec<usize> {
         match self.plan.phase {
             Phase::Global => (self.plan.keys.len()..batch.num_columns()).collect(),
@@ -193,7 +194,7 @@ impl WindowAggregate {
         }
     }
 
-    /// `scratch.hashes` has the hashes of `keys`.
+    /// Adds rows to one slice. `scratch.hashes` must hold the hashes of `keys`.
     fn add_slice(
         &mut self,
         span: Span,

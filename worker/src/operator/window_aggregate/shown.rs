@@ -1,5 +1,5 @@
-//! Windows that have come out in a pause of the input, before their end was sure. They stay: if more rows come for one, it
-//! comes out again with all of them when event time passes its end, and otherwise not.
+//! Windows that fired early, while the input was idle and the watermark had not reached their end. Their state is
+//! retained: if more rows arrive for one, it is emitted again with all its rows when event time passes its end.
 
 use super::pane::Span;
 use super::{Scope, WindowAggregate};
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 pub struct Shown {
     /// (end, start) of each window.
     pub windows: BTreeSet<Span>,
-    /// Nothing is to be done before event time has reached this.
+    /// No window can fire early before event time reaches this value.
     pub due: i64,
 }
 
@@ -21,7 +21,7 @@ impl Default for Shown {
 }
 
 impl Shown {
-    /// Rows came for this slice. `inside`: whether a window holds it.
+    /// Unmarks the windows that contain a slice that got new rows, as identified by `inside`, so that they fire again.
     pub fn changed(&mut self, inside: impl Fn(&Span) -> bool) {
         self.due = i64::MIN;
         if !self.windows.is_empty() {
@@ -31,13 +31,13 @@ impl Shown {
 }
 
 impl WindowAggregate {
-    /// Event time goes on by the clock while the input is silent: see [`crate::time::Pause`].
+    /// Fires windows while the input is idle and event time follows the processing clock; see [`crate::time::Pause`].
     pub(super) fn fire_in_pause(&mut self, time: i64, scope: &mut Scope<'_>) -> Result<()> {
         if time < self.shown.due {
             return Ok(());
         }
         if self.pause.feeds() {
-            // Those behind take each row once: what comes for these windows later is late.
+            // Downstream operators need each row exactly once, so fire for good: later rows for these windows are late.
             let last = self.fire_ended(time, scope)?;
             self.progress = self.progress.max(last.map_or(i64::MIN, |end| end - 1));
         }

@@ -1,16 +1,16 @@
-//! Window arithmetic: time is cut into slices such that every window is a run of whole slices; a row goes to one
-//! slice only. All times in ms; windows and slices are [start, end).
+//! Window arithmetic: time is cut into slices so that every window consists of whole consecutive slices, and each row
+//! belongs to one slice. Times are in milliseconds; windows and slices are `[start, end)`.
 
 use ef_proto::plan::{Grid, Window};
 
-/// TUMBLE, HOP and CUMULATE. Slices are named by their end.
+/// Maps times to slices and slices to windows, for TUMBLE, HOP and CUMULATE. A slice is identified by its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slicer {
     /// Length of a slice.
     slice: i64,
-    /// Distance of two window ends.
+    /// The distance between consecutive window ends.
     step: i64,
-    /// Length of a window; of the longest, for CUMULATE.
+    /// The window length; for CUMULATE, the maximum length.
     size: i64,
     offset: i64,
     cumulate: bool,
@@ -45,9 +45,9 @@ impl Slicer {
         (end >= slice_end).then_some(end)
     }
 
-    /// End of the first window with the slice in it that ends after `fired` has passed (end - 1 > fired).
+    /// The end of the first window that contains the slice and has not fired by `fired` (`end - 1 > fired`).
     pub fn next_window_end(&self, slice_end: i64, fired: i64) -> i64 {
-        // Ends lie on step + (offset + size) mod step; for CUMULATE, size is a multiple of step.
+        // Window ends are congruent to `offset + size` modulo `step`; for CUMULATE, `size` is a multiple of `step`.
         let at_least = slice_end.max(fired.saturating_add(2));
         let phase = self.offset.saturating_add(self.size);
         let since = at_least.saturating_sub(phase);
@@ -68,7 +68,7 @@ fn gcd(a: i64, b: i64) -> i64 {
 mod tests {
     use super::*;
 
-    /// The windows of a row by definition.
+    /// Naively computes the windows that contain `time`.
     fn windows_of(window: &Window, time: i64) -> Vec<(i64, i64)> {
         let mut all = Vec::new();
         match *window {

@@ -1,4 +1,4 @@
-//! Windows against a naive recomputation over random rows, disorder, splits, watermarks, restarts and spills.
+//! Compares windows with a naive recomputation, using random rows, disorder, batch splits, watermarks, restarts and spills.
 
 mod pauses;
 mod slices;
@@ -32,7 +32,7 @@ const BOUNDS: [(&str, DataType); 3] = [
     ("window_time", DataType::Timestamp(Unit::Milli)),
 ];
 
-/// Windows of a time, by definition, sorted by end.
+/// Naively computes the windows that contain `time`, sorted by end.
 fn windows_of(window: &Window, time: i64) -> Vec<(i64, i64)> {
     let mut all = Vec::new();
     match *window {
@@ -65,7 +65,7 @@ struct Oracle {
     rows: Vec<(Vec<Value>, i64)>,
     watermark: i64,
     late: u64,
-    /// The negative control: a row is late as soon as its first window has fired.
+    /// Negative control: wrongly treats a row as late as soon as its first window has fired.
     broken: bool,
     out: Vec<Vec<Value>>,
 }
@@ -104,7 +104,7 @@ impl Oracle {
     }
 }
 
-/// What the global phase reads: keys, states, slice_end, rows.
+/// The global phase's input schema: keys, partial states, `slice_end` and row count.
 fn partial(keys: &[usize], aggregates: &[Aggregate]) -> Schema {
     let mut partial = output(keys, &[], &[]);
     for of in aggregates {
@@ -115,7 +115,7 @@ fn partial(keys: &[usize], aggregates: &[Aggregate]) -> Schema {
     partial
 }
 
-/// Partial results go to the global phase.
+/// Forwards the collected partial results to the global phase.
 fn pass_on(between: &mut World, global: &mut WindowAggregate, out: &mut World) {
     for batch in std::mem::take(&mut between.sink.main) {
         global.on_batch(0, batch, &mut out.scope()).unwrap();
@@ -178,7 +178,7 @@ fn agrees(seed: u64, window: &Window, keys: &[usize], first: Option<Phase>, kind
         match rng.random_range(0..6) {
             0 | 1 => {
                 watermark = watermark.max(now - rng.random_range(0..20));
-                // The late rule of a local phase is the global side's: what local still holds must be there before.
+                // The global phase decides lateness, so it must first receive what the local phase still holds.
                 below.before_barrier(&mut between.scope()).unwrap();
                 below.on_watermark(watermark, &mut between.scope()).unwrap();
                 pass_on(&mut between, &mut operator, &mut out);
@@ -308,7 +308,7 @@ fn keys_that_come_and_go_are_counted_rightly_and_forgotten() {
     let mut rng = SmallRng::seed_from_u64(1);
     let (slices, keys) = (12, 700);
     for slice in 0..slices {
-        // Key -1 is always there, the others in one slice only.
+        // Key -1 occurs in every slice, each other key in only one.
         let own = (0..keys).map(|key| slice * keys + key);
         let rows: Vec<Vec<Value>> = own
             .chain([-1])
@@ -320,7 +320,7 @@ fn keys_that_come_and_go_are_counted_rightly_and_forgotten() {
             .collect();
         operator.on_batch(0, batch_of(&rows), &mut out.scope()).unwrap();
         operator.on_watermark(slice * 10, &mut out.scope()).unwrap();
-        // A window has 2 * keys, of which as many again and a few may be stale.
+        // A window has `2 * keys` keys; as many again, plus a few, may be stale.
         assert!(operator.merged.keys.bound() < 6 * keys as usize, "slice {slice}: keys of the past pile up");
     }
     operator.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
@@ -334,7 +334,7 @@ fn keys_that_come_and_go_are_counted_rightly_and_forgotten() {
     assert!(same_rows(&sorted(rows_of(&out.sink.main)), &sorted(expected)));
 }
 
-/// A counting operator over tumbling windows, and rows of these (key, time).
+/// An operator that counts rows per key in tumbling windows.
 fn counting(size_ms: i64, max_parallelism: u16) -> WindowAggregate {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let plan = plan(&Window::Tumble { size_ms, offset_ms: 0 }, &[0], Phase::Single, &count);

@@ -1,7 +1,7 @@
-//! The join of one window: two sets of rows in, matching pairs and the rows without a partner out.
+//! Joins the two row sets of one window, emitting matching pairs and unmatched rows.
 //!
-//! A hash table over the right side, probed with the left. Rows with a NULL key match nothing; a pair counts as a
-//! match only when the residual filter is TRUE for it.
+//! It builds a hash table over the right side and probes it with the left. Rows with a NULL key match nothing; a pair
+//! matches only if the residual filter is TRUE for it.
 
 use crate::error::{Context, Result};
 use crate::frame::BATCH_ROWS;
@@ -20,7 +20,7 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::Arc;
 
-/// What else a pair must fulfil: TRUE, FALSE or NULL for each row of left columns and right columns.
+/// A window join's residual condition: returns TRUE, FALSE or NULL for each pair of left and right columns.
 pub type Filter = Box<dyn FnMut(&RecordBatch, i64) -> Result<BooleanArray> + Send>;
 
 pub struct Pairs {
@@ -30,9 +30,9 @@ pub struct Pairs {
     pub filter: Option<Filter>,
     pub left: SchemaRef,
     pub right: SchemaRef,
-    /// Left columns and right columns, all nullable: what the filter reads and, but for Semi and Anti, the output.
+    /// The left and right columns, all nullable: the filter's input and, except for semi and anti joins, the output.
     pub pair: SchemaRef,
-    /// For the keys that are not one BIGINT.
+    /// Encodes the join key, unless it is a single BIGINT.
     converter: Option<RowConverter>,
 }
 
@@ -101,7 +101,7 @@ impl Pairs {
         now_ms: i64,
         out: &mut dyn Emit,
     ) -> Result<()> {
-        // Chains run through the right rows in order; built from behind, so that the head is the first.
+        // Build the hash chains in reverse, so that each lists its right rows in order.
         let mut heads: HashMap<&K, u32, RandomState> =
             HashMap::with_capacity_and_hasher(right_keys.len(), RandomState::default());
         let mut next = vec![NONE; right_keys.len()];
@@ -111,7 +111,7 @@ impl Pairs {
             }
         }
         let mut matched = [vec![false; left.num_rows()], vec![false; right.num_rows()]];
-        // For SEMI and ANTI without a filter one partner settles it.
+        // For a semi or anti join without a filter, one match is enough.
         let first_only = self.filter.is_none() && matches!(self.kind, JoinKind::Semi | JoinKind::Anti);
         let (mut l, mut r) = (Vec::with_capacity(BATCH_ROWS), Vec::with_capacity(BATCH_ROWS));
         for (row, key) in left_keys.iter().enumerate() {
@@ -143,7 +143,7 @@ impl Pairs {
         }
     }
 
-    /// Puts the candidate pairs through the filter, marks the rows that found a partner and emits the pairs.
+    /// Filters the candidate pairs, marks the matched rows and emits the pairs.
     #[allow(clippy::too_many_arguments)]
     fn flush(
         &mut self,
@@ -175,7 +175,7 @@ impl Pairs {
                 pairs = filter_record_batch(&pairs, &passes).internal(|| "filtering pairs".into())?;
             }
         }
-        // The buffers went into the index arrays; new ones of the same size follow only when there is more to come.
+        // The buffers were moved into the index arrays, so allocate new ones of the same size.
         l.reserve(BATCH_ROWS.min(left_rows.len()));
         r.reserve(BATCH_ROWS.min(right_rows.len()));
         if matches!(self.kind, JoinKind::Semi | JoinKind::Anti) || pairs.num_rows() == 0 {
@@ -184,7 +184,7 @@ impl Pairs {
         out.emit(pairs)
     }
 
-    /// The rows of one side (0 left, 1 right) without a partner, NULLs in place of the other side.
+    /// Emits the unmatched rows of one side (0 left, 1 right), padded with NULLs for the other.
     fn emit_alone(&self, batch: &RecordBatch, matched: &[bool], side: usize, out: &mut dyn Emit) -> Result<()> {
         each_piece(matched, false, |rows| {
             let other = if side == 0 { &self.right } else { &self.left };

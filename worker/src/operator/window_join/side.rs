@@ -1,8 +1,9 @@
-//! The rows of one side of one window, in memory and in the store, and the layout of their state.
+//! The rows of one side of one window, in memory and in the store, and their state layout.
 //!
-//! Key: key group u16 ‖ side u8 ‖ window end i64 ‖ window start i64 ‖ sequence u64, all big endian, times with the
-//! sign bit flipped, so that they sort. Value: rows of that key group, window and side, each a length (u32 little
-//! endian) and the row in Arrow's row format. Chunks are only ever added; a window's chunks go when it has fired.
+//! Key (big endian): key group u16 ‖ side u8 ‖ window end i64 ‖ window start i64 ‖ sequence u64. Times have their sign
+//! bit flipped so that they sort. Value: a chunk of rows of that key group, window and side, each as a length (u32
+//! little endian) and the row in Arrow's row format. Chunks are never modified, and are deleted when their window has
+//! fired.
 
 use crate::error::{Context, Error, Result};
 use crate::frame::BATCH_ROWS;
@@ -23,20 +24,20 @@ pub type Key = [u8; KEY_BYTES];
 
 #[derive(Default)]
 pub struct Side {
-    /// Not yet in the store.
+    /// Rows that are not in the store yet.
     pub fresh: Vec<RecordBatch>,
-    /// In the store too.
+    /// Rows that are both in memory and in the store.
     pub kept: Vec<RecordBatch>,
     /// (key group, sequence) of the chunks in the store.
     pub stored: Vec<(u16, u64)>,
-    /// Some of the stored rows are no longer in `kept`.
+    /// Whether some stored rows are no longer in `kept`.
     pub evicted: bool,
     pub bytes: usize,
 }
 
 impl Side {
-    /// Adds rows. Small batches are merged into ones about as large, so that n rows cost O(log n) copies each and
-    /// never thousands of little batches.
+    /// Adds rows. Small batches are merged with others of similar size, so each row is copied O(log n) times and small
+    /// batches do not pile up.
     pub fn push(&mut self, batch: RecordBatch) -> Result<()> {
         self.bytes += batch.get_array_memory_size();
         self.fresh.push(batch);
@@ -53,12 +54,12 @@ impl Side {
         Ok(())
     }
 
-    /// In memory.
+    /// The number of rows in memory.
     pub fn rows(&self) -> usize {
         self.kept.iter().chain(&self.fresh).map(RecordBatch::num_rows).sum()
     }
 
-    /// All rows that are in memory, as one batch; they leave this side.
+    /// Removes all in-memory rows and returns them as one batch.
     pub fn take_rows(&mut self, schema: &SchemaRef) -> Result<RecordBatch> {
         let mut batches = std::mem::take(&mut self.kept);
         batches.append(&mut self.fresh);
@@ -73,7 +74,7 @@ impl Side {
 /// Writes the rows of one input to the store and reads them back.
 pub struct Codec {
     side: u8,
-    /// The columns whose hash is the row's key group; never none.
+    /// The columns whose hash determines a row's key group; never empty.
     keys: Vec<usize>,
     pub schema: SchemaRef,
     converter: RowConverter,
@@ -101,7 +102,7 @@ impl Codec {
         key
     }
 
-    /// Puts the rows of `batch`, one chunk a key group; `stored` is told each chunk's key group and sequence.
+    /// Writes the rows of `batch` as one chunk per key group, and calls `stored` with each chunk's key group and sequence number.
     pub fn put(
         &mut self,
         batch: &RecordBatch,
@@ -132,7 +133,7 @@ impl Codec {
         Ok(())
     }
 
-    /// The rows of chunks laid end to end.
+    /// Decodes the rows of concatenated chunks.
     pub fn decode(&self, mut chunks: &[u8]) -> Result<Vec<RecordBatch>> {
         let broken = || Error::corrupt("rows of a window join in the state end early");
         let parser = self.converter.parser();
@@ -151,7 +152,7 @@ impl Codec {
     }
 }
 
-/// (key group, side, window, sequence) of a key.
+/// Parses a store key into (key group, side, window, sequence).
 pub fn parse_key(key: &[u8]) -> Result<(u16, u8, WindowId, u64)> {
     let key: &Key = key.try_into().map_err(|_| {
         Error::corrupt(format!("a window join's state has a key of {} bytes, not {KEY_BYTES}", key.len()))

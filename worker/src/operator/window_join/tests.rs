@@ -1,4 +1,4 @@
-//! The operator against a nested loop over all rows, with random splits, disorder, snapshots, spills and rescales.
+//! Compares the window join with a nested loop join, using random batch splits, disorder, snapshots, spills and rescales.
 
 use super::*;
 use crate::error::Code;
@@ -77,7 +77,7 @@ impl Row {
         }
     }
 
-    /// The BIGINT key: NULL for one id.
+    /// The row's BIGINT key, which is NULL for one of the ids.
     fn k(&self) -> Option<i64> {
         (self.id != 5).then_some(self.id / 2)
     }
@@ -216,7 +216,7 @@ fn run(
     while pending.iter().any(|rows| !rows.is_empty()) {
         match rng.random_range(0..10) {
             0 => {
-                // As far as the earliest pending row allows, so that nothing is late.
+                // Advance the watermark only as far as the earliest pending row allows, so that no row is late.
                 let first = pending.iter().flatten().map(|row| row.start + SIZE - 2).min().unwrap_or(i64::MAX);
                 watermark = watermark.max(first - rng.random_range(0..SIZE));
                 for (join, store, _) in &mut subtasks {
@@ -224,7 +224,7 @@ fn run(
                 }
             }
             1 => {
-                // A checkpoint; half of the times the job goes on from it, with another parallelism.
+                // Take a checkpoint. Half of the time, restore from it with a random parallelism.
                 let (mut entries, mut blobs) = (BTreeMap::new(), vec![]);
                 for (join, store, groups) in &mut subtasks {
                     blobs.push(join.snapshot(store).expect("snapshot"));
@@ -259,7 +259,7 @@ fn run(
                 let side = &mut pending[input];
                 let mut taken: Vec<Row> = side.split_off(side.len().saturating_sub(rng.random_range(1..30)));
                 if rng.random_bool(0.3) {
-                    // As an aggregate below would send it: all rows of one window.
+                    // Send only rows of one window, as an upstream aggregate would.
                     let start = taken.first().map_or(0, |row| row.start);
                     let (now, later) = taken.into_iter().partition(|row| row.start == start);
                     side.extend::<Vec<Row>>(later);
@@ -348,7 +348,7 @@ fn rows_of_a_fired_window_are_counted_late_and_dropped_also_after_a_restore() {
     assert_eq!(again.untimely().late_rows, 1, "counters are of the run: the row before the restore is not in it");
 }
 
-/// One subtask of a join without keys, with what `entries` holds of its key groups.
+/// Creates one subtask of a join without keys, restored from the `entries` in its key groups.
 fn keyless(
     index: u32,
     parallelism: u32,
@@ -399,7 +399,7 @@ fn a_join_without_keys_keeps_its_rows_at_a_restore_also_with_another_parallelism
 }
 
 #[test]
-fn state_that_does_not_read_back_is_called_corrupt() {
+fn unreadable_state_is_reported_as_corrupt() {
     let mut join = operator(JoinKind::Inner, Keys::Bigint, false, 0..GROUPS);
     let short = BTreeMap::from([(vec![0, 1, 2], vec![])]);
     let error = join.restore(&mut Map::new(Kind::Memory, short), &[]).expect_err("key of 3 bytes");

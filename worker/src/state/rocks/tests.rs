@@ -1,4 +1,4 @@
-//! The store on disk against a sorted map, through checkpoints and crashes.
+//! Compares the RocksDB store with a sorted map, across checkpoints and crashes.
 
 use super::*;
 use crate::state::{Origin, Root, download, upload};
@@ -89,9 +89,9 @@ fn check_lookups(store: &mut RocksStore, model: &Model, random: &mut SmallRng) {
     assert_eq!(next, keys.len());
 }
 
-/// Random work with checkpoints that complete or fail, and crashes that go back to the last that completed.
+/// Runs random operations with checkpoints that complete or fail, and crashes that roll back to the last completed one.
 #[test]
-fn store_is_what_a_sorted_map_would_be_through_checkpoints_and_crashes() {
+fn store_matches_a_sorted_map_across_checkpoints_and_crashes() {
     for seed in 0..6 {
         let mut random = SmallRng::seed_from_u64(seed);
         let mut world = World::new();
@@ -127,7 +127,7 @@ fn store_is_what_a_sorted_map_would_be_through_checkpoints_and_crashes() {
             let sequence = staged.sequence;
             match random.random_range(0..4) {
                 0 => drop(staged),                                                   // aborted before the upload
-                1 => store.uploaded(sequence, world.upload(staged, 0, epoch).keyed), // aborted after it
+                1 => store.uploaded(sequence, world.upload(staged, 0, epoch).keyed), // aborted after the upload
                 _ => {
                     let state = world.upload(staged, 0, epoch);
                     store.uploaded(sequence, state.keyed.clone());
@@ -197,7 +197,7 @@ fn only_files_of_a_confirmed_snapshot_are_reused() {
     let ssts: Vec<_> = state.keyed.iter().map(|file| file.name.clone()).filter(|name| name.ends_with(".sst")).collect();
     assert!(!ssts.is_empty());
     assert_eq!(reused(&third), ssts);
-    // A restored store goes on from the files it was restored from.
+    // A restored store reuses the files that it was restored from.
     let state = world.upload(third, 0, 3);
     let mut restored = world.open(0..GROUPS, &[state]);
     assert_eq!(reused(&restored.snapshot().expect("snapshots")), ssts);
@@ -219,7 +219,7 @@ fn staged_files_and_the_store_leave_nothing_behind() {
 }
 
 #[test]
-fn interrupted_store_refuses_what_would_wait() {
+fn interrupted_store_fails_calls_that_would_block() {
     let mut world = World::new();
     let mut store = world.open(0..GROUPS, &[]);
     store.put(&[0, 1], b"value").expect("writes");

@@ -1,4 +1,4 @@
-//! Uploads: each file once, shared by later checkpoints; nothing half-written is referred to.
+//! Tests uploads: each file is uploaded once and shared by later checkpoints, and no partial file is referenced.
 
 use super::*;
 use crate::state::Store;
@@ -40,7 +40,7 @@ fn keys(store: &mut MemoryStore) -> Vec<u16> {
 }
 
 #[tokio::test]
-async fn memory_state_comes_back_clipped_to_its_key_groups() {
+async fn restored_memory_state_is_limited_to_its_key_groups() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     for root in [in_memory(), local(scratch.path())] {
         let state = upload(&root, snapshot(128), origin(1)).await.expect("uploads");

@@ -1,28 +1,28 @@
-//! Times that are too far ahead to move the watermark, as from devices with a wrong clock.
+//! Keeps timestamps that are too far in the future, such as those from devices with a wrong clock, from advancing the watermark.
 //!
-//! A time is accepted if it is at most the limit ahead of the processing clock. Later times are compared with the rows
-//! that the source has read lately: if nearly all of them are that far ahead, as with simulated times or a worker
-//! whose own clock is late, they are accepted, and further rows are compared with them. Rows in the past are always
-//! accepted. No clock and no I/O.
+//! A time is accepted if it is at most the limit ahead of the processing clock. Later times are suspect and are
+//! compared with the source's recent rows. If nearly all of those are that far ahead, as with simulated times or a
+//! worker whose clock is slow, they are accepted and become the reference for further rows. Times in the past are
+//! always accepted. No clock and no I/O.
 
-/// Smallest number of doubted rows that can outvote the clock.
+/// The minimum number of suspect rows that can override the processing clock.
 const FEW: u64 = 5;
 
-/// The doubted rows must be this many times as many as the accepted ones to outvote the clock.
+/// Suspect rows must outnumber accepted rows by this factor to override the processing clock.
 const MANY: u64 = 10;
 
-/// Number of recent rows that are compared; older ones count half.
+/// When this many rows have been counted, both counts are halved, so that recent rows dominate.
 const NEIGHBOURS: u64 = 10_000;
 
 pub struct Ahead {
     limit_ms: i64,
-    /// The greatest accepted time, once rows have outvoted the clock.
+    /// The greatest accepted time, once rows have overridden the processing clock.
     known_ms: Option<i64>,
     believed: u64,
     doubted: u64,
-    /// Number of doubted rows, without those that have outvoted the clock later.
+    /// The number of suspect rows, excluding those that later overrode the clock.
     rows: u64,
-    /// The time of the first doubted row.
+    /// The time of the first suspect row.
     first_ms: Option<i64>,
 }
 
@@ -32,18 +32,18 @@ impl Ahead {
         Ahead { limit_ms, known_ms: None, believed: 0, doubted: 0, rows: 0, first_ms: None }
     }
 
-    /// Number of rows that did not move the watermark.
+    /// The number of rows that were too far in the future to advance the watermark.
     pub fn rows(&self) -> u64 {
         self.rows
     }
 
-    /// The time of the first of them, if there are any.
+    /// The time of the first row that was too far in the future, if any.
     pub fn first_ms(&self) -> Option<i64> {
         self.first_ms.filter(|_| self.rows > 0)
     }
 
-    /// The greatest time that is accepted. If the source's times are in the future, the next one may be as far ahead
-    /// of the last as that was of the clock.
+    /// The greatest acceptable time. If the source's times are in the future, the next may exceed the last by as much
+    /// as the last exceeds the clock.
     pub fn reach(&self, now_ms: i64) -> i64 {
         let by_clock = now_ms.saturating_add(self.limit_ms);
         let stride = |known: i64| known.saturating_sub(now_ms).max(self.limit_ms);
@@ -51,14 +51,14 @@ impl Ahead {
         by_known.map_or(by_clock, |reach| reach.max(by_clock))
     }
 
-    /// Adds a batch of `rows` whose greatest time is accepted.
+    /// Records a batch of `rows` rows whose greatest time is acceptable.
     pub fn believe(&mut self, most_ms: i64, rows: u64) {
         self.known_ms = self.known_ms.map(|known| known.max(most_ms));
         self.believed += rows;
         self.forget();
     }
 
-    /// Adds a batch with some times that are too far ahead. Returns the greatest accepted time; None if there is none.
+    /// Records a batch in which some times are too far ahead, and returns its greatest accepted time, if any.
     pub fn judge(&mut self, times_ms: &[i64], now_ms: i64) -> Option<i64> {
         let reach = self.reach(now_ms);
         let (within, mut beyond): (Vec<i64>, Vec<i64>) = times_ms.iter().copied().partition(|time| *time <= reach);
@@ -70,7 +70,7 @@ impl Ahead {
         let mut most = within.iter().copied().max();
         self.believe(most.unwrap_or(i64::MIN), within.len() as u64);
         if self.doubted >= FEW && self.doubted > MANY * self.believed {
-            // The median, so that a time that is far ahead even of these rows stays doubted.
+            // Use the median, so that a time far ahead of even these rows stays suspect.
             beyond.sort_unstable();
             self.known_ms = Some(beyond[(beyond.len() - 1) / 2]);
             let reach = self.reach(now_ms);
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     const DAY: i64 = 86_400_000;
-    /// 2026, 2036 and 2050.
+    /// Timestamps in 2026, 2036 and 2050.
     const NOW: i64 = 20_500 * DAY;
     const WRONG: i64 = 24_143 * DAY;
     const LATER: i64 = 29_220 * DAY;
@@ -110,9 +110,9 @@ mod tests {
     }
 
     #[test]
-    fn one_wrong_clock_moves_nothing_in_live_rows_and_in_histories() {
+    fn one_wrong_clock_does_not_advance_the_watermark_of_live_or_historic_rows() {
         for start in [NOW, NOW - 4_000 * DAY] {
-            // The wrong row comes first, alone, among the others, or every third is wrong for good.
+            // The wrong row comes first, alone or among the others, or every third row is wrong.
             for wrong in [vec![0], vec![500], (0..3_000).step_by(3).collect::<Vec<i64>>()] {
                 for batch in [1, 7, 3_000] {
                     let mut ahead = Ahead::new(DAY as u64);
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn simulated_times_in_the_future_go_on_whatever_their_steps() {
+    fn simulated_future_times_advance_with_any_step_size() {
         for step in [1_000, 30 * DAY] {
             for batch in [1, 5, 100] {
                 let mut ahead = Ahead::new(DAY as u64);
@@ -160,7 +160,7 @@ mod tests {
         let mut ahead = Ahead::new(DAY as u64);
         let found: Vec<Option<i64>> = (0..8).map(|i| read(&mut ahead, &[NOW + i], i)).collect();
         assert_eq!(found[4..], [4, 5, 6, 7].map(|i| Some(NOW + i)));
-        // The clock is put right, and the rule is the usual one.
+        // The clock is corrected, and the usual rule applies again.
         assert_eq!(read(&mut ahead, &[WRONG], NOW + 9), None);
     }
 

@@ -1,9 +1,9 @@
-//! Where a batch is cut so that each row is judged by the watermark of the rows before it. A row is late if one of its
-//! windows has ended by then; this must not depend on how rows are distributed over batches. A row that is as new as
-//! the watermark is never late.
+//! Splits batches so that each row's lateness is decided by the watermark of the rows before it. A row is late if one
+//! of its windows has ended by then, and this must not depend on batch boundaries. A row at exactly the watermark is
+//! never late.
 //!
-//! So a batch is cut before a row that is late by a watermark that the operators downstream do not know yet. Rows in
-//! order, or out of order by less than the watermark's delay, never cause a cut.
+//! So a batch is cut before any row that is late by a watermark not yet sent downstream. Rows that are in order, or out
+//! of order by less than the watermark delay, never cause a cut.
 
 use arrow_buffer::NullBuffer;
 use ef_proto::expr::{Expr, ExprKind};
@@ -14,8 +14,7 @@ use ef_proto::plan::{Calc, Grid, OperatorKind, Plan, Time, Window};
 const QUARTER_MS: i64 = 900_000;
 const DAY_MS: i64 = 86_400_000;
 
-/// The times at which windows downstream of a source can end. Between two of them the exact watermark makes no
-/// difference.
+/// The times at which windows downstream of a source can end. Between two such times the exact watermark makes no difference.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ends {
     /// Step and phase: windows end at `phase + n * step`.
@@ -24,17 +23,17 @@ pub struct Ends {
     longest: i64,
     /// Windows may end at any time, as sessions do.
     anywhere: bool,
-    /// An operator sends rows in the order of time: a row is late as soon as the watermark has passed it.
+    /// An operator emits rows in time order, so a row is late as soon as the watermark has passed it.
     in_order: bool,
-    /// An expression uses the watermark before each row.
+    /// An expression reads the current watermark for each row.
     each: bool,
-    /// An operator makes rows for silent keys, until the time of the input's newest row.
+    /// An operator generates rows for silent keys, up to the time of the input's newest row.
     fills: bool,
 }
 
 impl Ends {
-    /// The windows downstream of an operator, up to the first one on each path: the rows of a window have a time of
-    /// their own.
+    /// Collects the windows downstream of an operator. Each path stops at its first window aggregate, whose output rows
+    /// have their own times.
     pub fn below(plan: &Plan, operator: OperatorId) -> Ends {
         let (mut ends, mut next) = (Ends::default(), vec![operator]);
         while let Some(from) = next.pop() {
@@ -47,12 +46,12 @@ impl Ends {
                         ends.add(&assign.window, assign.time, assign.zone.is_some());
                         next.push(edge.to);
                     }
-                    // A row that waits for a match is like a session: the wait may end at any time.
+                    // A row in an interval join can expire at any time, like a session.
                     Some(OperatorKind::Join(join)) if join.interval.is_some() => {
                         ends.anywhere = true;
                         next.push(edge.to);
                     }
-                    // The first row of a key may also change at any time: an earlier one may come anywhere in a file.
+                    // Deduplication can also change at any time: an earlier row of a key may appear anywhere in a file.
                     Some(OperatorKind::TopN(top)) if top.inserts && matches!(top.time, Some(Time::Event { .. })) => {
                         (ends.anywhere, ends.in_order) = (true, true);
                         next.push(edge.to);
@@ -114,7 +113,7 @@ impl Ends {
             return;
         }
         let Some(Grid { size_ms: length, step_ms: step, offset_ms, .. }) = window.grid() else {
-            // These windows come from an operator between the source and this one, which has added its own.
+            // Attached windows come from an upstream operator, whose window ends were already added.
             self.anywhere |= !matches!(window, Window::Attached { .. });
             return;
         };
@@ -129,7 +128,7 @@ impl Ends {
         }
     }
 
-    /// The first time from `least` on at which a window can end.
+    /// The first time at or after `least` at which a window can end.
     fn next(&self, least: i64) -> i64 {
         let in_grid = |(step, phase): &(i64, i64)| {
             let since = least.saturating_sub(*phase).rem_euclid(*step);
@@ -139,7 +138,7 @@ impl Ends {
     }
 }
 
-/// Whether one of its expressions calls CURRENT_WATERMARK.
+/// Whether any of the operator's expressions calls CURRENT_WATERMARK.
 fn asks(calc: &Calc) -> bool {
     fn calls(expr: &Expr) -> bool {
         let is_it =
@@ -153,10 +152,10 @@ fn gcd(a: i64, b: i64) -> i64 {
     if b == 0 { a } else { gcd(b, a % b) }
 }
 
-/// Finds ends of windows, and remembers the last result, because most rows are in order.
+/// Finds window ends, caching the last result because most rows are in order.
 struct Search<'a> {
     ends: &'a Ends,
-    /// The last search: its start, and the end of a window that it has found.
+    /// The last search: its start time and the window end that it found.
     next: (i64, i64),
 }
 
@@ -175,14 +174,14 @@ impl Search<'_> {
     }
 }
 
-/// The times of a batch in ticks, and what the watermark is computed from.
+/// A batch's event times in their native unit (ticks), with the parameters for computing the watermark.
 pub struct BatchTimes<'a> {
     pub ticks: &'a [i64],
     /// None: every row has a time.
     pub nulls: Option<&'a NullBuffer>,
     pub delay_ticks: i64,
     pub per_milli: i64,
-    /// Later times do not move the watermark.
+    /// The greatest accepted time; later times do not advance the watermark.
     pub believed_ticks: i64,
 }
 
@@ -196,7 +195,7 @@ impl BatchTimes<'_> {
         let mut most = reached.saturating_mul(self.per_milli).saturating_add(self.delay_ticks);
         let mut from = clear(most);
         for (row, time) in self.ticks.iter().enumerate() {
-            // This skips most rows, without checking whether they are NULL.
+            // Fast path: skips most rows without checking for NULL.
             if (*time >= from && *time <= most) || self.nulls.is_some_and(|nulls| nulls.is_null(row)) {
                 continue;
             }
@@ -212,7 +211,7 @@ impl BatchTimes<'_> {
         }
     }
 
-    /// Adds every row before which the watermark has moved.
+    /// Appends each row before which the watermark has advanced, with that watermark.
     fn advances(&self, mut told: i64, into: &mut Vec<(usize, i64)>) {
         let mut most = None;
         for (row, time) in self.ticks.iter().enumerate() {
@@ -227,8 +226,8 @@ impl BatchTimes<'_> {
         }
     }
 
-    /// The rows before which the batch is cut, each with the watermark of the rows before it. `told`: the watermark
-    /// before the batch, which the operators downstream know.
+    /// Finds the rows before which the batch must be cut, each with the watermark of the preceding rows. `told` is the
+    /// watermark already sent downstream.
     pub fn cuts(&self, mut told: i64, ends: &Ends, into: &mut Vec<(usize, i64)>) {
         into.clear();
         if ends.is_none() {
@@ -246,8 +245,8 @@ impl BatchTimes<'_> {
         });
     }
 
-    /// The rows for which a window ends between `told`, the watermark that the operators downstream know, and the
-    /// watermark of the rows before them; each with the latter. `reached`: the watermark of the lane before the batch.
+    /// Finds the rows that are late in their own partition but not yet by `told`, the watermark sent downstream. Each
+    /// is returned with the watermark of the rows before it. `reached` is the partition's watermark before the batch.
     pub fn early(&self, reached: i64, told: i64, ends: &Ends, into: &mut Vec<(usize, i64)>) {
         into.clear();
         if ends.is_none() {
@@ -295,7 +294,8 @@ mod tests {
         let mut cuts = Vec::new();
         let rows = [10, 120, 106, 107, 230, 50, 60, 110, 240, 130];
         times(&rows, 0).cuts(i64::MIN, &ends(&[TUMBLE]), &mut cuts);
-        // 106 is in the window up to 107, and so are 50 and 60: then that has ended already. 110 is in the one up to 207.
+        // 106, 50 and 60 are in the window that ends at 107, which has already ended by then. 110 is in the window that
+        // ends at 207.
         assert_eq!(cuts, [(2, 120), (7, 230)]);
         times(&rows, 0).cuts(207, &ends(&[TUMBLE]), &mut cuts);
         assert_eq!(cuts, [], "those below know already that these windows have ended");
@@ -308,9 +308,9 @@ mod tests {
         assert_eq!(cuts, [], "there is no window");
     }
 
-    /// A row is in a window iff that has not ended by the watermark of the rows before it.
+    /// A row counts for a window exactly if the window has not ended by the watermark of the preceding rows.
     #[test]
-    fn what_is_late_does_not_depend_on_how_rows_are_cut_into_batches() {
+    fn lateness_does_not_depend_on_batch_boundaries() {
         for seed in 0..300 {
             let mut rng = SmallRng::seed_from_u64(seed);
             let (size, slide) = (rng.random_range(1..60), rng.random_range(1..60));

@@ -1,9 +1,9 @@
-//! The lanes of a source: their watermarks, and which of them have had nothing to read for the idle timeout.
+//! The watermarks of a source's partitions, and which partitions have exceeded the idle timeout.
 //!
-//! Only the time counts in which the source had nothing to read at all. Lanes are read in turn, so while one lane has
-//! rows, another one may be waiting to be read; and a task that waits for credit reads none. So a lane is never idle
-//! while it has rows. The price: beside a lane that always has rows, an empty one holds back event time until the
-//! source has caught up.
+//! Only time in which the source had nothing at all to read counts towards the timeout. Partitions are read in turn, so
+//! while one has rows another may be waiting to be read, and a backpressured task reads none. So a partition with rows
+//! is never idle. The cost: if one partition always has rows, an empty one holds back the watermark until the source
+//! has caught up.
 
 use crate::frame::END_OF_TIME;
 use crate::time::{Change, Merge};
@@ -11,15 +11,15 @@ use crate::time::{Change, Merge};
 #[derive(Default)]
 pub struct Lanes {
     merge: Merge,
-    /// The watermark of each lane, as the source gets it.
+    /// The watermark of each partition, as passed to the source.
     watermarks: Vec<i64>,
     /// Total time in which the source had nothing to read.
     dry_ms: u64,
-    /// The value of `dry_ms` when any lane last had rows.
+    /// The value of `dry_ms` when any partition last had rows.
     read_at: u64,
-    /// The value of `dry_ms` when the lane last had rows; None if the lane is closed or idle.
+    /// The value of `dry_ms` when each partition last had rows; None if it is closed or idle.
     active_at: Vec<Option<u64>>,
-    /// The value of `dry_ms` when the last lane became idle or closed.
+    /// The value of `dry_ms` when the last partition became idle or was closed.
     quiet_since: Option<u64>,
 }
 
@@ -33,7 +33,7 @@ impl Lanes {
         self.merge.current().unwrap_or(i64::MIN)
     }
 
-    /// Whether more than one lane can still have rows.
+    /// Whether more than one partition can still have rows.
     pub fn are_several(&self) -> bool {
         self.watermarks.iter().filter(|watermark| **watermark != END_OF_TIME).nth(1).is_some()
     }
@@ -46,7 +46,7 @@ impl Lanes {
         self.active_at[lane] = Some(self.dry_ms);
     }
 
-    /// Opens a lane with a restored watermark.
+    /// Opens a partition with a restored watermark.
     pub fn open_at(&mut self, lane: usize, watermark: i64) {
         self.open(lane);
         self.merge.open_at(lane, watermark);
@@ -59,17 +59,17 @@ impl Lanes {
         self.merge.close(lane)
     }
 
-    /// The source has no lane, and expects none soon.
+    /// Marks the source as idle if it has no active partition and expects none soon.
     pub fn rest(&mut self) -> Change {
         if self.active_at.iter().any(Option::is_some) { Change::None } else { self.merge.rest() }
     }
 
-    /// The operators downstream do not wait for the lanes until one of them advances.
+    /// Marks the source as idle, so that downstream operators ignore it until one of its partitions advances.
     pub fn stand_apart(&mut self) -> Change {
         self.merge.rest()
     }
 
-    /// The lane had rows, even if they do not move its watermark.
+    /// Records that the partition had rows, even if they do not advance its watermark.
     pub fn active(&mut self, lane: usize) {
         self.read_at = self.dry_ms;
         self.active_at[lane] = Some(self.dry_ms);
@@ -81,12 +81,12 @@ impl Lanes {
         self.merge.advance(lane, watermark)
     }
 
-    /// The lane had rows, but all their times are too far ahead. If it never had others, it holds back no other lane.
+    /// Records that the partition had only rows too far in the future. If it never had others, it is marked idle.
     pub fn doubted(&mut self, lane: usize) -> Change {
         if self.watermarks[lane] == i64::MIN { self.merge.idle(lane) } else { Change::None }
     }
 
-    /// The lane holds back no other lane until its next watermark.
+    /// Marks the partition as idle until its next watermark.
     pub fn quieten(&mut self, lane: usize) -> Change {
         self.merge.idle(lane)
     }
@@ -96,13 +96,13 @@ impl Lanes {
         self.dry_ms - self.read_at
     }
 
-    /// The source had nothing to read for another `ms`.
+    /// Records that the source had nothing to read for another `ms`.
     pub fn dry(&mut self, ms: u64) {
         self.dry_ms += ms;
     }
 
-    /// Lanes without rows for the idle timeout stop holding back the others, and so does a source without lanes. To be
-    /// called until it returns `None`.
+    /// Marks partitions as idle after the timeout without rows, and likewise a source without partitions. Must be
+    /// called until it returns `Change::None`.
     pub fn quiet(&mut self, timeout_ms: u64) -> Change {
         for (lane, active_at) in self.active_at.iter_mut().enumerate() {
             if active_at.is_some_and(|at| self.dry_ms - at >= timeout_ms) {
@@ -129,10 +129,10 @@ mod tests {
     const TIMEOUT: u64 = 1000;
 
     #[test]
-    fn lanes_that_wait_to_be_read_are_not_idle_however_long_it_takes() {
+    fn partitions_that_wait_to_be_read_never_become_idle() {
         let mut lanes = Lanes::default();
         (0..3).for_each(|lane| lanes.open(lane));
-        // Reading lane 0 takes long, by itself or because those below are slow; no time of that is `dry`.
+        // Reading partition 0 takes long, by itself or through backpressure; none of that time counts as `dry`.
         for watermark in 0..10_000 {
             lanes.active(0);
             assert_eq!(lanes.advance(0, watermark), Change::None);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lane_beside_one_with_rows_now_and_then_is_idle_after_the_timeout() {
+    fn empty_partition_becomes_idle_while_another_has_occasional_rows() {
         let mut lanes = Lanes::default();
         lanes.open(0);
         lanes.open(1);
@@ -159,14 +159,14 @@ mod tests {
         lanes.dry(100);
         assert_eq!(lanes.quiet(TIMEOUT), Change::Advanced(8));
         assert_eq!(lanes.quiet(TIMEOUT), Change::None);
-        // Rows that carry no time make it active again.
+        // Even rows without a timestamp make the partition active again.
         lanes.active(1);
         lanes.dry(TIMEOUT);
         assert_eq!(lanes.quiet(TIMEOUT), Change::Idle(None), "both, and lane 0 was the furthest");
     }
 
     #[test]
-    fn a_lane_whose_clock_is_wrong_holds_back_no_other() {
+    fn partition_with_a_wrong_clock_does_not_hold_back_others() {
         let mut lanes = Lanes::default();
         lanes.open(0);
         lanes.open(1);
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_that_knows_of_no_lanes_holds_nobody_back_until_it_has_one() {
+    fn source_that_expects_no_partitions_is_idle_until_it_has_one() {
         let mut lanes = Lanes::default();
         assert_eq!(lanes.rest(), Change::Idle(None));
         assert_eq!(lanes.rest(), Change::None, "it has been said");
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_without_lanes_is_idle_after_the_timeout() {
+    fn source_without_partitions_is_idle_after_the_timeout() {
         let mut lanes = Lanes::default();
         assert_eq!(lanes.quiet(TIMEOUT), Change::None);
         lanes.dry(TIMEOUT - 1);

@@ -1,9 +1,9 @@
-//! Event time of one subtask of a source: [`EventTime`] gets what the source returns, and answers with [`Step`]s, the rows
-//! and watermarks that the task sends to its outputs. No I/O and no clock.
+//! Watermark generation for one source subtask. [`EventTime`] takes the source's poll results and returns [`Step`]s:
+//! the rows and watermarks that the task emits. No I/O and no clock.
 //!
-//! Each partition of the input is a lane with a watermark of its own; [`lanes`] merges them. Where the table declares
-//! `WATERMARK FOR`, [`row_time`] computes the times of rows, without those of devices whose clock is wrong ([`ahead`]).
-//! How far the watermark then goes on is one of three rules, [`Pace`].
+//! Each input partition has its own watermark, and [`lanes`] merges them. If the table declares `WATERMARK FOR`,
+//! [`row_time`] computes the rows' times, ignoring those from devices with a wrong clock ([`ahead`]). [`Pace`] selects
+//! one of three rules for advancing the watermark.
 
 mod ahead;
 mod batch_cuts;
@@ -34,24 +34,25 @@ use row_time::{RowTime, Watched};
 use settling::Settling;
 use std::vec::Drain;
 
-/// What the task sends to its outputs.
+/// An element that a source task emits: rows, a watermark or a status change.
 #[derive(Debug, PartialEq)]
 pub enum Step {
-    /// Rows will come: the tasks downstream wait for this source's watermark.
+    /// Announces that rows will follow, so that downstream tasks wait for this source's watermark.
     Announce,
     Rows(RecordBatch),
     Watermark(i64),
-    /// See [`crate::frame::Frame::Settled`].
+    /// Event time has settled at this watermark; see [`crate::frame::Frame::Settled`].
     Settled(i64),
-    /// See [`crate::frame::Frame::Idle`].
+    /// The source is idle; see [`crate::frame::Frame::Idle`].
     Idle(Option<u64>),
 }
 
-/// How far the watermark goes on.
+/// The rule by which a source's watermark advances.
 pub enum Pace {
-    /// With every row. The ends of the windows downstream say where that makes a difference.
+    /// After every row. The downstream window ends determine where the exact watermark matters.
     ByRow(Ends),
-    /// Of an input that ends: behind the recent rows, and never past older rows that the source knows of.
+    /// For a bounded input: the watermark trails the recent rows and never passes older rows that the source knows are
+    /// still to come.
     LookAhead(RecentRows),
     /// Only at the end of the input.
     AtEnd,
@@ -59,28 +60,29 @@ pub enum Pace {
 
 pub struct EventTime {
     pace: Pace,
-    /// None: the watermarks are those that the source returns, if any.
+    /// Computes the rows' event times. None: only the source's own watermarks are used, if it has any.
     times: Option<RowTime>,
     lanes: Lanes,
-    /// Rows of lanes that are ahead of others.
+    /// Late rows of partitions that are ahead of the merged watermark.
     parked: Parked,
     settling: Settling,
-    /// The input ends.
+    /// Whether the input is bounded.
     is_bounded: bool,
     idle_timeout_ms: Option<u64>,
-    /// What the tasks downstream know: that rows may come, the watermark, and whether this source is idle.
+    /// What was last sent downstream: the announcement of rows, the watermark and the idle status.
     is_announced: bool,
     watermark: i64,
     is_idle: bool,
-    /// The time of the newest row, which is the last watermark before the end. None: no operator needs it.
+    /// The time of the newest row, sent as the last watermark before the end. None if no operator needs it.
     newest_ms: Option<i64>,
     steps: Vec<Step>,
-    /// Buffer for the rows before which a batch is cut.
+    /// A reused buffer for the rows before which a batch is cut.
     cuts: Vec<(usize, i64)>,
 }
 
 impl EventTime {
-    /// For the operator `id` of `plan`, whose `reader` is open. `parked`: the rows that its checkpoint kept.
+    /// Creates the event time state for source operator `id`, whose `reader` is open. `parked` are the rows restored
+    /// from its checkpoint.
     pub fn new(
         (plan, id): (&Plan, OperatorId),
         source: &plan::Source,
@@ -124,12 +126,12 @@ impl EventTime {
         }
     }
 
-    /// The watermark of each lane.
+    /// The watermark of each partition.
     pub fn watermarks(&self) -> &[i64] {
         self.lanes.watermarks()
     }
 
-    /// The position of the source in a checkpoint, with the rows that are not sent yet.
+    /// Returns the checkpoint blob: the source's position plus the rows that have not been emitted yet.
     pub fn position(&self, source: Vec<u8>) -> Result<Vec<u8>> {
         self.parked.with(source)
     }
@@ -139,12 +141,12 @@ impl EventTime {
         self.times.as_ref().map_or((0, None), RowTime::ahead_rows)
     }
 
-    /// Whether the source has to look through its input before the first poll.
+    /// Whether the source must pre-scan its input before the first poll.
     pub fn looks_ahead(&self) -> bool {
         matches!(self.pace, Pace::LookAhead(_))
     }
 
-    /// Lets the source look through a part of its input. True: it is done.
+    /// Lets the source pre-scan part of its input. Returns true when the scan is complete.
     pub fn look_ahead(&mut self, source: &mut dyn Source, now_ms: i64) -> Result<bool> {
         match (&mut self.times, source.partition_times()) {
             (Some(time), Some(source)) => source.look_ahead(&mut Watched { time, now_ms }),
@@ -152,7 +154,7 @@ impl EventTime {
         }
     }
 
-    /// Before the first poll: reading may take long before the first watermark.
+    /// Called before the first poll. Announces rows early if the first watermark may take long.
     pub fn start(&mut self) -> Drain<'_, Step> {
         if !matches!(self.pace, Pace::ByRow(_)) {
             self.announce();
@@ -160,7 +162,7 @@ impl EventTime {
         self.steps.drain(..)
     }
 
-    /// The source has returned `polled`; `rows` are those of a batch with all columns of the table.
+    /// Handles one poll result. For a batch, `rows` are its rows with all table columns computed.
     pub fn next(
         &mut self,
         polled: &Polled,
@@ -195,12 +197,12 @@ impl EventTime {
         Ok(self.steps.drain(..))
     }
 
-    /// The source has had nothing to read for `ms`.
+    /// Records that the source had nothing to read for `ms`.
     pub fn dry(&mut self, ms: u64) {
         self.lanes.dry(ms);
     }
 
-    /// The source has nothing to read now.
+    /// Handles a poll that found nothing to read.
     pub fn wait(&mut self, now_ms: i64) -> Drain<'_, Step> {
         if let Pace::LookAhead(recent) = &mut self.pace {
             let change = recent.waited(now_ms);
@@ -218,7 +220,7 @@ impl EventTime {
         self.steps.drain(..)
     }
 
-    /// To be called every few milliseconds.
+    /// Must be called every few milliseconds.
     pub fn on_clock(&mut self, now_ms: i64) -> Drain<'_, Step> {
         if !self.is_bounded && self.settling.is_overdue(self.watermark, now_ms) {
             self.settle();
@@ -226,7 +228,7 @@ impl EventTime {
         self.steps.drain(..)
     }
 
-    /// No row follows: all windows fire.
+    /// Handles the end of input: advances to the end of time, so that all windows fire.
     pub fn end(&mut self) -> Drain<'_, Step> {
         self.release(END_OF_TIME);
         if let Some(newest_ms) = self.newest_ms.filter(|newest_ms| *newest_ms > self.watermark) {
@@ -259,7 +261,7 @@ impl EventTime {
         }
     }
 
-    /// Sends `rows`, and computes the lane's watermark from the columns that the source has `decoded`.
+    /// Emits `rows`, and computes the partition's watermark from the source's `decoded` columns.
     fn batch(
         &mut self,
         lane: usize,
@@ -273,7 +275,7 @@ impl EventTime {
             return Ok(Change::None);
         };
         let times = time.evaluate(decoded, &EvalContext::at(now_ms))?;
-        // Partitions that all end judge their rows independently of each other.
+        // In a bounded source, lateness is decided separately for each partition.
         let several = self.is_bounded && self.lanes.are_several();
         let mut cuts = std::mem::take(&mut self.cuts);
         if let Pace::ByRow(ends) = &self.pace {
@@ -322,7 +324,7 @@ impl EventTime {
         })
     }
 
-    /// The merged watermark of the lanes has changed, or may have.
+    /// Handles a possible change of the merged partition watermark.
     fn merged(&mut self, change: Change) {
         let change = match &mut self.pace {
             Pace::ByRow(_) => change,
@@ -335,7 +337,7 @@ impl EventTime {
         self.send(change);
     }
 
-    /// Sends the parked rows that `watermark` makes late, each behind the watermark that it waits for.
+    /// Emits the parked rows that `watermark` makes late, each after the watermark that it waits for.
     fn release(&mut self, watermark: i64) {
         while let Some((reached, rows)) = self.parked.next(watermark) {
             if reached > self.watermark {
@@ -367,8 +369,8 @@ impl EventTime {
         self.steps.push(Step::Watermark(watermark));
     }
 
-    /// Event time has settled, unless the tasks downstream know it. An idle source has told them as much; another message would
-    /// make them wait for it again.
+    /// Reports downstream that event time has settled, unless that is already known. An idle mark implies it, and
+    /// another message would make downstream tasks wait for this source again.
     fn settle(&mut self) {
         if !self.is_idle && self.settling.is_due(self.watermark) {
             self.steps.push(Step::Settled(self.watermark));

@@ -1,10 +1,10 @@
-//! Late rows of a partition that is ahead of others. A row is late if a window has ended by the watermark of the rows
-//! before it in its own partition. While other partitions are further behind, the merged watermark is older, and that
-//! window is still open: the row waits until the window has closed. So the result does not depend on how much of each
-//! file is read at a time.
+//! Holds back ("parks") late rows of a partition that is ahead of others. A row is late if one of its windows has ended
+//! by the watermark of the preceding rows in its own partition. While other partitions lag, the merged watermark is
+//! older and that window is still open, so the row is held until the window has closed. The result thus does not depend
+//! on how much of each file is read at a time.
 //!
-//! Only bounded sources park rows, because all their partitions reach the end. A checkpoint has the parked rows in
-//! front of the source's position.
+//! Only bounded sources park rows, because all their partitions reach an end. A checkpoint stores the parked rows
+//! before the source's position.
 
 use crate::error::{Context, Error, Result};
 use crate::exchange::{Compression, Encoder, Payload, decode};
@@ -14,18 +14,18 @@ use arrow_select::take::take_record_batch;
 use bytes::{Buf, Bytes};
 use std::collections::BTreeMap;
 
-/// No position of a source begins with these bytes.
+/// Marks a blob with parked rows. No source position starts with these bytes.
 const MAGIC: &[u8; 8] = b"\0parked\x01";
 
 #[derive(Default)]
 pub struct Parked {
-    /// By the watermark that they wait for, then in the order of reading.
+    /// The parked rows, ordered by the watermark that they wait for, then by read order.
     rows: BTreeMap<(i64, u64), RecordBatch>,
     count: u64,
 }
 
 impl Parked {
-    /// Parks the `early` rows of a batch, each until the watermark beside it, and returns the other rows.
+    /// Parks the `early` rows of a batch, each until its associated watermark, and returns the other rows.
     pub fn park_early(&mut self, rows: RecordBatch, early: &[(usize, i64)]) -> Result<RecordBatch> {
         if early.is_empty() {
             return Ok(rows);
@@ -45,7 +45,7 @@ impl Parked {
         self.count += 1;
     }
 
-    /// The next rows that wait for a watermark up to this one.
+    /// Removes and returns the next rows that wait for a watermark of at most `watermark`.
     pub fn next(&mut self, watermark: i64) -> Option<(i64, RecordBatch)> {
         let entry = self.rows.first_entry().filter(|entry| entry.key().0 <= watermark)?;
         let ((watermark, _), rows) = entry.remove_entry();
@@ -70,7 +70,7 @@ impl Parked {
         Ok(bytes)
     }
 
-    /// Takes the parked rows out of a blob from [`Parked::with`], and leaves the position.
+    /// Restores the parked rows from a blob written by [`Parked::with`], leaving only the position in it.
     pub fn take(&mut self, blob: &mut Vec<u8>, schema: &SchemaRef) -> Result<()> {
         let Some(mut rest) = blob.strip_prefix(MAGIC) else { return Ok(()) };
         for _ in 0..number(&mut rest)? {
@@ -93,7 +93,7 @@ fn part(rest: &mut &[u8]) -> Result<Bytes> {
 }
 
 fn broken() -> Error {
-    Error::corrupt("the rows that wait at a source's position do not read back")
+    Error::corrupt("the rows that wait at a source's position cannot be decoded")
 }
 
 #[cfg(test)]
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_come_out_by_watermark_and_those_of_one_in_the_order_of_reading_also_after_a_checkpoint() {
+    fn rows_are_released_by_watermark_then_read_order_also_after_a_checkpoint() {
         let mut parked = Parked::default();
         assert_eq!(parked.with(b"{}".to_vec()).expect("nothing waits"), b"{}");
         for (watermark, numbers) in [(7, &[1, 2][..]), (-3, &[3]), (7, &[4]), (9, &[5, 6])] {

@@ -1,25 +1,24 @@
-//! The watermark of a bounded input whose rows are out of order: a row that is in the wrong place of a file is not
-//! late.
+//! The watermark of a bounded input with out-of-order rows, such that a misplaced row in a file is not late.
 //!
-//! The watermark does not pass the oldest of the recent rows, which are the last [`ROWS`] or [`SEEN_ROWS`]. So rows
-//! may be in any order among them, and a single time far ahead moves nothing. The source has to know of older rows
-//! further on ([`crate::connector::PartitionTimes::look_ahead`]).
+//! The watermark never passes the oldest of the recent rows, which are the last [`ROWS`] or [`SEEN_ROWS`]. So those
+//! rows may be in any order, and a single far-future time has no effect. The source must report older rows that are
+//! further ahead in the input ([`crate::connector::PartitionTimes::look_ahead`]).
 //!
-//! An input that has nothing to read for a while may be live, with users watching its windows. Its rows count as
-//! recent for [`AGE_MS`].
+//! An input that has nothing to read for a while may be live, with users watching its windows. Its rows then count as
+//! recent only for [`AGE_MS`].
 
 use crate::time::Change;
 use std::collections::VecDeque;
 
-/// About ten megabytes of sensor data. Even a small device has memory for the windows of this many rows.
+/// The number of recent rows: about 10 MB of sensor data. Even a small device has memory for their windows.
 pub const ROWS: u64 = 1 << 17;
 
-/// For an input that the source has looked through. The windows of this many rows fit into the processor's cache.
+/// The number of recent rows for a pre-scanned input. Their windows fit into the CPU cache.
 pub const SEEN_ROWS: u64 = 1 << 15;
 
 const AGE_MS: i64 = 1_000;
 
-/// Rows of one batch.
+/// The position, read time and minimum event time of one recent batch.
 #[derive(Clone, Copy, Debug)]
 struct Stretch {
     /// Number of rows read up to the end of the batch.
@@ -29,14 +28,14 @@ struct Stretch {
 }
 
 pub struct RecentRows {
-    /// Number of recent rows.
+    /// The number of rows that count as recent.
     length: u64,
     rows: u64,
-    /// The recent batches that no older rows have followed, so that their least times ascend.
+    /// A sliding-window minimum: the recent batches not followed by older rows, so that their minimum times ascend.
     stretches: VecDeque<Stretch>,
-    /// Some rows are no longer recent.
+    /// Whether any rows have stopped being recent.
     past: bool,
-    /// The merged watermark of the lanes, and the one that was sent.
+    /// The merged watermark of the partitions, and the last watermark sent downstream.
     reached: Option<i64>,
     told: Option<i64>,
     idle: bool,
@@ -47,7 +46,7 @@ impl RecentRows {
         RecentRows { length, rows: 0, stretches: VecDeque::new(), past: false, reached: None, told: None, idle: false }
     }
 
-    /// Adds the rows of a batch. `least`: their least time, if they have any.
+    /// Records a batch. `least` is its minimum event time, if it has one.
     pub fn read(&mut self, rows: u64, least: Option<i64>, now_ms: i64) {
         self.rows += rows;
         if let Some(least) = least {
@@ -58,7 +57,7 @@ impl RecentRows {
         self.past |= self.rows >= self.length;
     }
 
-    /// The source had nothing to read.
+    /// Handles a poll that found nothing to read, by expiring batches older than `AGE_MS`.
     pub fn waited(&mut self, now_ms: i64) -> Change {
         while self.stretches.pop_front_if(|stretch| stretch.read_at.saturating_add(AGE_MS) <= now_ms).is_some() {
             self.past = true;
@@ -74,7 +73,7 @@ impl RecentRows {
                 self.reached = Some(watermark);
                 let woken = std::mem::replace(&mut self.idle, false);
                 match self.next() {
-                    // The operators downstream wait for this source again only after a watermark.
+                    // Resend the watermark: downstream operators treat this source as active again only after one.
                     Change::None if woken => Change::Advanced(self.told.unwrap_or(i64::MIN)),
                     change => change,
                 }
@@ -112,7 +111,7 @@ mod tests {
     const BATCH: u64 = 8192;
 
     #[test]
-    fn nothing_is_told_before_as_many_rows_have_been_read_as_may_be_out_of_order() {
+    fn no_watermark_is_sent_until_enough_rows_are_read() {
         let mut recent = RecentRows::new(ROWS);
         for batch in 0..ROWS / BATCH - 1 {
             recent.read(BATCH, Some(batch as i64), 0);
@@ -125,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_far_ahead_moves_nothing_and_one_far_behind_holds_event_time_as_long_as_it_counts() {
+    fn future_time_has_no_effect_and_old_time_holds_the_watermark_while_recent() {
         let mut recent = RecentRows::new(ROWS);
         let mut told = Vec::new();
         for batch in 0..60 {
@@ -135,14 +134,14 @@ mod tests {
                 told.push((batch, watermark));
             }
         }
-        // When the old row comes, event time is at 4 already; it stays there for 16 batches.
+        // When the old row arrives, event time is already at 4; it stays there for 16 batches.
         let at = |batch: i64| told.iter().find(|(at, _)| *at == batch).map(|(_, watermark)| *watermark);
         assert_eq!((at(19), at(20), at(35), at(36)), (Some(4), None, None, Some(21)), "{told:?}");
         assert_eq!(told.last(), Some(&(59, 44)));
     }
 
     #[test]
-    fn rows_of_an_input_that_is_waited_for_count_for_a_second() {
+    fn rows_of_a_waiting_input_stay_recent_for_a_second() {
         let mut recent = RecentRows::new(ROWS);
         recent.read(2, Some(100), 5_000);
         assert_eq!(recent.allow(Change::Advanced(90)), Change::None);
@@ -154,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_input_holds_back_nobody_until_it_has_rows_again() {
+    fn idle_input_does_not_hold_back_the_watermark_until_it_has_rows() {
         let mut recent = RecentRows::new(ROWS);
         recent.read(2, Some(100), 0);
         assert_eq!(recent.allow(Change::Advanced(90)), Change::None);
@@ -164,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_late_only_behind_as_many_rows_in_a_row_that_are_all_newer() {
+    fn row_is_late_only_after_a_full_run_of_newer_rows() {
         for seed in 0..50 {
             let mut rng = SmallRng::seed_from_u64(seed);
             let (mut recent, mut read, mut reached, mut told) = (RecentRows::new(ROWS), Vec::new(), i64::MIN, i64::MIN);

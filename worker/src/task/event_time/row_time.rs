@@ -1,5 +1,5 @@
-//! The event times of rows, and the watermark of a batch: the greatest value of the table's watermark expression over its
-//! rows, without those that are too far ahead ([`super::ahead`]).
+//! Computes the event times of rows and the watermark of a batch: the maximum of the table's watermark expression,
+//! ignoring times too far in the future ([`super::ahead`]).
 
 use super::ahead::Ahead;
 use super::batch_cuts::BatchTimes;
@@ -17,9 +17,9 @@ use ef_proto::schema::{DataType, Schema, Unit};
 pub struct RowTime {
     program: Program,
     unit: Unit,
-    /// Subtracted from the maximum: `ts - INTERVAL` needs no subtraction per row.
+    /// The watermark delay. It is subtracted from the maximum, so `ts - INTERVAL` needs no subtraction per row.
     delay_ticks: i64,
-    /// None: all times are accepted.
+    /// Filters out far-future times. None: all times are accepted.
     ahead: Option<Ahead>,
 }
 
@@ -90,12 +90,12 @@ impl RowTime {
         self.ticks(times).iter().enumerate().map(time).collect()
     }
 
-    /// How far rows may be out of order.
+    /// The watermark delay: how far rows may be out of order.
     pub fn delay_ms(&self) -> i64 {
         self.delay_ticks.div_euclid(self.unit.per_milli())
     }
 
-    /// The times as [`super::batch_cuts`] needs them.
+    /// Returns the times in the form that [`super::batch_cuts`] needs.
     pub fn batch<'a>(&self, times: &'a ArrayRef, now_ms: i64) -> BatchTimes<'a> {
         let ticks = |reach: i64| reach.saturating_mul(self.unit.per_milli()).saturating_add(self.delay_ticks);
         BatchTimes {
@@ -120,7 +120,7 @@ impl RowTime {
     }
 }
 
-/// Computes times for a source that looks ahead.
+/// Computes event times for a source that pre-scans its input.
 pub struct Watched<'a> {
     pub time: &'a mut RowTime,
     pub now_ms: i64,

@@ -1,18 +1,18 @@
-//! When the operators downstream are told that event time has settled. Then they may send rows as new as the
-//! watermark, although others of the same time may follow. It has settled when the source has nothing more to read. If
-//! the source always has more, while a partition without rows holds back event time, it counts as settled after
+//! Decides when to notify downstream operators that event time has settled. They may then emit rows at exactly the
+//! watermark, although more rows with that time may follow. Event time has settled when the source has nothing more to
+//! read. If the source always has more while an empty partition holds back the watermark, it counts as settled after
 //! [`STANDS_MS`]. No clock and no I/O.
 
 use crate::frame::END_OF_TIME;
 
-/// The interval at which Flink sends watermarks.
+/// How long a stalled watermark takes to count as settled. This is Flink's default watermark interval.
 const STANDS_MS: i64 = 200;
 
 #[derive(Debug, Default)]
 pub struct Settling {
-    /// An operator downstream sends rows in the order of time.
+    /// Whether a downstream operator emits rows in time order and so needs the notification.
     matters: bool,
-    /// The settled watermark that was sent; None: there were rows since.
+    /// The watermark last reported as settled; None if there were rows since.
     told: Option<i64>,
     /// The last watermark, and since when it has not moved.
     stands: Option<(i64, i64)>,
@@ -23,12 +23,12 @@ impl Settling {
         Settling { matters, ..Settling::default() }
     }
 
-    /// There are new rows, or a new watermark was sent.
+    /// Records that new rows or a new watermark were emitted.
     pub fn stir(&mut self) {
         self.told = None;
     }
 
-    /// Whether a message is due that event time has settled at this watermark. It must be sent if this returns true.
+    /// Whether to report that event time has settled at this watermark. If true, the caller must send the message.
     pub fn is_due(&mut self, watermark: i64) -> bool {
         let is_time = !matches!(watermark, i64::MIN | END_OF_TIME);
         self.matters && is_time && self.told.replace(watermark) != Some(watermark)
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_told_once_for_the_rows_that_have_come() {
+    fn settled_is_reported_once_until_new_rows_arrive() {
         let mut settling = Settling::new(true);
         assert_eq!([settling.is_due(i64::MIN), settling.is_due(5), settling.is_due(5)], [false, true, false]);
         settling.stir();
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_behind_a_silent_partition_do_not_wait_for_ever_while_others_are_read() {
+    fn silent_partition_does_not_hold_rows_forever_while_others_are_read() {
         let mut settling = Settling::new(true);
         let overdue: Vec<bool> = (0..5).map(|step| settling.is_overdue(7, step * 100)).collect();
         assert_eq!(overdue, [false, false, true, true, true]);

@@ -1,5 +1,5 @@
-//! Event time of a source's task over real files: no row of an input that ends comes behind the watermark, in whatever
-//! order, cut into whatever files and parts, and crashed wherever; by row, exactly those do that are late by definition.
+//! Tests a source task's event time on real files. With look-ahead, no row of a bounded input is late, for any row
+//! order, file split or crash point. With per-row watermarks, exactly the rows that are late by definition are.
 
 use super::super::{Body, Control, Events, Exit, Node, Out, Outputs, SourceTask, Target, TaskEvent};
 use super::batch_cuts::Ends;
@@ -33,16 +33,16 @@ const TIME: DataType = DataType::Timestamp(Unit::Milli);
 const DELAY_MS: i64 = 5_000;
 const MINUTE: i64 = 60_000;
 
-/// What came to the operator below a source: rows by number, with the time until which event time had gone on.
+/// What the operator downstream of a source received: each row's number and time, with the watermark at its arrival.
 #[derive(Clone, Debug)]
 struct Seen {
     rows: Vec<(i64, Option<i64>, i64)>,
     watermark: i64,
-    /// Where event time had settled, each time that this was said.
+    /// The watermark of each notification that event time had settled.
     settled: Vec<i64>,
 }
 
-/// Keeps what it sees. After `rows` rows it has a checkpoint taken, and keeps what it had seen before.
+/// An operator that records its input. After `rows` rows it triggers a checkpoint, and saves what it had seen by then.
 struct Watches {
     seen: Arc<Mutex<Seen>>,
     kept: Arc<Mutex<Option<Seen>>>,
@@ -120,7 +120,7 @@ impl Job<'_> {
         }
     }
 
-    /// Runs one subtask to its end, or until its checkpoint: then with its position.
+    /// Runs one subtask to its end, or until its checkpoint, in which case its position is returned too.
     fn run(&self, index: u32, restored: &[Vec<u8>], stop_at: Option<usize>, watermark: i64) -> (Seen, Option<Vec<u8>>) {
         let plan = self.plan();
         let place = Place {
@@ -176,12 +176,12 @@ impl Job<'_> {
         }
         let kept = kept.lock().expect("no panic").take();
         let seen = seen.lock().expect("no panic").clone();
-        // Of rows behind the checkpoint nothing remains.
+        // Rows after the checkpoint are discarded, as in a crash.
         (if position.is_some() { kept.unwrap_or(seen) } else { seen }, position)
     }
 }
 
-/// A subtask that reads this, with one node below.
+/// Creates a source task with one downstream node.
 fn task(
     source: Box<dyn Source>,
     plan: &plan::Source,
@@ -211,7 +211,7 @@ fn task(
     }
 }
 
-/// Says all this, and ends.
+/// A source that returns these poll results and then ends.
 struct Says(VecDeque<Polled>);
 
 impl Source for Says {
@@ -235,7 +235,7 @@ fn row(plan: &plan::Source, lane: usize, n: i64) -> Polled {
     Polled::Batch(SourceBatch { lane, batch, errors: None, field_errors: 0, field_error: None, bytes: 0 })
 }
 
-/// Has room for so many rows.
+/// A sink with capacity for a limited number of rows.
 struct Holds {
     room: Arc<AtomicUsize>,
     rows: Arc<AtomicUsize>,
@@ -257,7 +257,7 @@ impl Sink for Holds {
 }
 
 #[test]
-fn checkpoints_go_on_while_a_sink_has_no_room() {
+fn checkpoints_continue_while_a_sink_is_full() {
     let plan = Job { path: Path::new(""), split_bytes: 0, parallelism: 1, pace: &|| Pace::AtEnd }.plan();
     let says = std::iter::once(Polled::Opened(0)).chain((0..5).map(|n| row(&plan, 0, n)));
     let (room, rows) = (Arc::new(AtomicUsize::new(2)), Arc::new(AtomicUsize::new(0)));
@@ -275,7 +275,7 @@ fn checkpoints_go_on_while_a_sink_has_no_room() {
     }
     control.control(Control::Trigger(Epoch(1), 0));
     assert!(matches!(said.blocking_recv(), Some(TaskEvent::Snapshot { epoch: Epoch(1), .. })));
-    assert_eq!(rows.load(Ordering::SeqCst), 2, "no row is read that has no room");
+    assert_eq!(rows.load(Ordering::SeqCst), 2, "no row is read while the sink is full");
     room.store(usize::MAX, Ordering::SeqCst);
     assert!(matches!(said.blocking_recv(), Some(TaskEvent::Ended { .. })));
     assert_eq!(rows.load(Ordering::SeqCst), 5);
@@ -283,7 +283,7 @@ fn checkpoints_go_on_while_a_sink_has_no_room() {
     assert!(matches!(running.join().expect("no panic"), Exit::Cancelled));
 }
 
-/// What those below see of a source that says this, made of rows with this plan.
+/// Runs a source that returns the scripted poll results, and returns what the downstream operator saw.
 fn seen(says: impl FnOnce(&plan::Source) -> Vec<Polled>) -> Seen {
     let plan = Job { path: Path::new(""), split_bytes: 0, parallelism: 1, pace: &|| Pace::AtEnd }.plan();
     let says = Box::new(Says(says(&plan).into()));
@@ -303,14 +303,14 @@ fn seen(says: impl FnOnce(&plan::Source) -> Vec<Polled>) -> Seen {
 }
 
 #[test]
-fn event_time_is_what_a_source_says_whose_table_declares_none() {
+fn source_watermarks_are_used_if_the_table_declares_none() {
     let seen = seen(|plan| {
         let row = |lane, n| row(plan, lane, n);
         vec![
             Polled::Opened(0),
             Polled::Opened(1),
             Polled::Watermark(0, 50),
-            // Lane 1 has said nothing.
+            // Partition 1 has not sent a watermark.
             row(0, 1),
             Polled::Watermark(1, 20),
             row(0, 2),
@@ -330,18 +330,18 @@ fn event_time_is_what_a_source_says_whose_table_declares_none() {
 }
 
 #[test]
-fn rows_of_a_lane_that_nobody_waits_for_do_not_make_those_below_wait() {
+fn rows_of_an_idle_partition_do_not_make_downstream_wait() {
     let (mark, quiet, wait) = (|time| Polled::Watermark(0, time), || Polled::Quiet(0), || Polled::Wait(1));
     let idle = |plan: &plan::Source| {
         vec![Polled::Opened(0), row(plan, 0, 50), mark(50), wait(), quiet(), row(plan, 0, 20), wait()]
     };
-    // Once before the lane is quiet, and once because it is.
+    // Once before the partition becomes idle, and once because it does.
     assert_eq!(seen(idle).settled, [50, 50]);
     let back = |plan: &plan::Source| vec![Polled::Opened(0), mark(50), quiet(), mark(50), row(plan, 0, 50), wait()];
     assert_eq!(seen(back).settled, [50, 50]);
 }
 
-/// `pad`: bytes of each row that no column takes. With them files have several of the parts in which a source looks through them.
+/// Writes rows to a file. `pad` adds unused bytes to each row, so that a file spans several pre-scan chunks.
 fn write(path: &Path, rows: &[(i64, Option<i64>)], pack: bool, pad: usize) {
     let mut text = String::new();
     for (n, time) in rows {
@@ -362,7 +362,7 @@ fn write(path: &Path, rows: &[(i64, Option<i64>)], pack: bool, pad: usize) {
     std::fs::write(path, bytes).expect("writable");
 }
 
-/// Rows of a month, every few seconds, in an order that people's files have.
+/// Generates a month of rows, a few seconds apart, in one of the orders found in real files.
 fn rows(rng: &mut SmallRng, count: i64) -> (&'static str, Vec<(i64, Option<i64>)>) {
     let step = 28 * 86_400_000 / count;
     let mut rows: Vec<(i64, Option<i64>)> =
@@ -392,7 +392,7 @@ fn rows(rng: &mut SmallRng, count: i64) -> (&'static str, Vec<(i64, Option<i64>)
             "one clock ahead"
         }
         _ => {
-            // A device that was away has sent what it had kept.
+            // A device that was offline has sent its backlog.
             let (from, to) = (rows.len() / 4, rows.len() / 4 + 2000);
             rows[from..to].iter_mut().for_each(|(_, time)| *time = time.map(|time| time - 5 * 86_400_000));
             "a gap filled later"
@@ -406,7 +406,7 @@ fn rows(rng: &mut SmallRng, count: i64) -> (&'static str, Vec<(i64, Option<i64>)
 }
 
 #[test]
-fn no_row_of_files_that_end_comes_behind_the_watermark() {
+fn no_row_of_bounded_files_is_late() {
     for seed in 0..28 {
         let mut rng = SmallRng::seed_from_u64(seed);
         let dir = tempfile::tempdir().expect("a temporary directory");
@@ -449,7 +449,7 @@ fn no_row_of_files_that_end_comes_behind_the_watermark() {
 }
 
 #[test]
-fn event_time_follows_rows_in_order_and_parts_that_can_be_read_in_order() {
+fn event_time_advances_for_sorted_rows_and_sortable_file_parts() {
     for (order, sort) in [("in order", 1), ("newest first", -1)] {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut rows: Vec<(i64, Option<i64>)> = (0..60_000).map(|n| (n, Some(n * 1000))).collect();
@@ -458,17 +458,17 @@ fn event_time_follows_rows_in_order_and_parts_that_can_be_read_in_order() {
         let pace: &dyn Fn() -> Pace = &|| Pace::LookAhead(RecentRows::new(2_000));
         let job = Job { path: dir.path(), split_bytes: 1 << 30, parallelism: 1, pace };
         let (seen, _) = job.run(0, &[], None, i64::MIN);
-        // How many rows wait at a time, for windows that are open.
+        // Measure how many rows are held in open windows at a time.
         let waiting = |(_, time, watermark): &(i64, Option<i64>, i64)| time.expect("all have one") - watermark;
-        let behind = seen.rows.iter().filter(|row| row.2 > i64::MIN).map(waiting).max().expect("event time goes on");
+        let behind = seen.rows.iter().filter(|row| row.2 > i64::MIN).map(waiting).max().expect("event time advances");
         let before = seen.rows.iter().filter(|row| row.2 == i64::MIN).count();
         assert!(behind <= 30_000 * 1000 && before <= 20_000, "{order}: {behind} ms behind, {before} rows before");
     }
 }
 
-/// `WATERMARK FOR ts AS ts - INTERVAL '5' SECOND`, windows of a minute.
+/// Uses `WATERMARK FOR ts AS ts - INTERVAL '5' SECOND` and one-minute windows.
 #[test]
-fn rows_are_late_by_those_before_them_in_their_file_however_the_files_are_read() {
+fn lateness_is_decided_per_file_however_files_are_read() {
     let end = |time: i64| (time.div_euclid(MINUTE) + 1) * MINUTE;
     for seed in 0..10 {
         let mut rng = SmallRng::seed_from_u64(seed);

@@ -1,4 +1,4 @@
-//! What the task sends for what a source returns, without a source.
+//! Tests what a task emits for given poll results, without a real source.
 
 use super::batch_cuts::Ends;
 use super::{EventTime, Pace, RecentRows, RowTime, Step};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 const TIME: DataType = DataType::Timestamp(Unit::Milli);
 
-/// `WATERMARK FOR ts AS ts`, with the idle timeout of a second.
+/// Event time for `WATERMARK FOR ts AS ts`, with an idle timeout of one second.
 fn event_time(pace: Pace, is_bounded: bool) -> EventTime {
     let watermark =
         Watermark { expr: Expr::column(0, TIME), idle_timeout_ms: None, max_ahead_ms: None, progress: Progress::ByRow };
@@ -80,7 +80,7 @@ fn a_batch_is_cut_where_a_watermark_makes_its_next_row_late() {
 }
 
 #[test]
-fn late_rows_of_a_file_that_is_ahead_wait_until_all_files_are_there() {
+fn late_rows_of_a_leading_file_wait_until_all_files_catch_up() {
     let mut time = event_time(windows_of_100(), true);
     assert_eq!(poll(&mut time, Polled::Opened(0), None), [Seen::Other(Step::Announce)]);
     assert_eq!(poll(&mut time, Polled::Opened(1), None), []);
@@ -93,7 +93,7 @@ fn late_rows_of_a_file_that_is_ahead_wait_until_all_files_are_there() {
 }
 
 #[test]
-fn a_lane_without_rows_for_the_idle_timeout_holds_back_no_other() {
+fn partition_without_rows_becomes_idle_after_the_timeout() {
     let mut time = event_time(windows_of_100(), false);
     poll(&mut time, Polled::Opened(0), None);
     poll(&mut time, Polled::Opened(1), None);
@@ -107,7 +107,7 @@ fn a_lane_without_rows_for_the_idle_timeout_holds_back_no_other() {
     assert_eq!(rows(time.wait(0)), [Seen::Other(Step::Idle(Some(1_000)))]);
 }
 
-/// Lane 0 was at 70 at the checkpoint, and has rows from 40 on.
+/// A source whose partition 0 had watermark 70 at the checkpoint, and whose remaining rows start at time 40.
 struct Knows;
 
 impl PartitionTimes for Knows {
@@ -123,7 +123,7 @@ impl PartitionTimes for Knows {
 }
 
 #[test]
-fn a_restored_lane_judges_its_first_rows_by_its_watermark_at_the_checkpoint() {
+fn restored_partition_judges_lateness_by_its_checkpointed_watermark() {
     let mut time = event_time(windows_of_100(), true);
     poll(&mut time, Polled::Opened(0), Some(&Knows));
     assert_eq!(time.watermarks(), [70]);

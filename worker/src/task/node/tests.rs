@@ -1,4 +1,4 @@
-//! Nodes of a task: rows, watermarks and barriers from one to the next.
+//! Tests how rows, watermarks and barriers pass between a task's nodes.
 
 use super::super::outputs::{ExchangeOutput, Out, Target};
 use super::*;
@@ -13,7 +13,7 @@ use ef_proto::plan::Output;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// Keeps its rows until a barrier, as a local aggregate does.
+/// An operator that buffers its rows until a barrier, like a local aggregate.
 struct Gathers(Option<RecordBatch>);
 
 impl Operator for Gathers {
@@ -28,7 +28,7 @@ impl Operator for Gathers {
 }
 
 #[test]
-fn what_an_operator_has_gathered_leaves_before_word_that_its_input_is_idle_or_has_ended() {
+fn buffered_rows_are_emitted_before_idle_mark_and_end() {
     for ends in [false, true] {
         let gate = gate(1, 1 << 20);
         let target = Target::Exchange(ExchangeOutput::One(Channel::Local(gate.sender(0))));
@@ -56,7 +56,7 @@ fn what_an_operator_has_gathered_leaves_before_word_that_its_input_is_idle_or_ha
     }
 }
 
-/// Keeps what it is told.
+/// A store that records the calls that it receives.
 struct Told(MemoryStore, Arc<Mutex<Vec<String>>>);
 
 impl Told {
@@ -109,9 +109,9 @@ impl Operator for Keyed {
     }
 }
 
-/// Else the snapshot would reuse files of an older checkpoint, which nothing retains any more.
+/// Otherwise the snapshot would reuse files of an older checkpoint that is no longer retained.
 #[test]
-fn barrier_that_overtakes_word_of_the_last_checkpoint_brings_it_before_the_snapshot() {
+fn barrier_confirms_previous_checkpoint_before_snapshot() {
     let metrics = crate::metrics::OperatorMetrics::new();
     let outputs = Outputs { operator: OperatorId(1), outs: vec![], metrics, now_ms: 0 };
     let subtask = SubtaskId { operator: OperatorId(1), index: 0 };
@@ -145,7 +145,7 @@ fn one_row() -> RecordBatch {
     RecordBatch::try_new_with_options(Arc::new(Schema::empty()), vec![], &one_row).expect("one row")
 }
 
-/// Passes rows on, and says of every error what it was doing.
+/// An operator that forwards rows and adds its own context to every error.
 struct Explains;
 
 impl Operator for Explains {
@@ -163,7 +163,7 @@ impl Operator for Fails {
 }
 
 #[test]
-fn why_rows_do_not_go_on_is_known_whatever_the_operators_above_make_of_it() {
+fn downstream_exit_reason_survives_upstream_error_wrapping() {
     let gate = gate::<Control>(1, 1 << 20);
     let target = Target::Exchange(ExchangeOutput::One(Channel::Local(gate.sender(0))));
     drop(gate);
@@ -179,7 +179,7 @@ fn why_rows_do_not_go_on_is_known_whatever_the_operators_above_make_of_it() {
     }
 }
 
-/// Emits for ever, as a window with a million keys seems to.
+/// An operator that emits forever, simulating a window with a million keys.
 struct Endless;
 
 impl Operator for Endless {
@@ -191,7 +191,7 @@ impl Operator for Endless {
 }
 
 #[test]
-fn call_that_takes_for_ever_ends_when_the_task_is_told_to_leave() {
+fn endless_call_ends_when_the_task_is_cancelled() {
     let gate = gate::<Control>(0, 1);
     let mut below = node(2, Gathers(None), None);
     below.watch(&gate);

@@ -1,8 +1,8 @@
-//! Windows in a pause of their input ([`Pause`]).
+//! Tests windows while their input is idle ([`Pause`]).
 
 use super::*;
 
-/// A counting operator over windows of 10 ms that knows of a pause since 0, with event time at 12.
+/// A counting operator over 10 ms windows, idle since processing time 0, with event time at 12.
 fn paused(window: Window, feeds: bool, kind: Kind) -> (WindowAggregate, World) {
     let mut out = World::new(kind);
     let mut operator = made(&window, feeds);
@@ -21,7 +21,7 @@ fn made(window: &Window, feeds: bool) -> WindowAggregate {
     operator
 }
 
-/// (rows, start) of what has come out since the last call.
+/// Returns (row count, window start) of the output since the last call.
 fn shown(out: &mut World) -> Vec<(i64, i64)> {
     let rows = rows_of(&std::mem::take(&mut out.sink.main));
     let int = |value: &Value| if let Value::Int(value) = value { *value } else { panic!("{value:?}") };
@@ -31,7 +31,7 @@ fn shown(out: &mut World) -> Vec<(i64, i64)> {
 const TUMBLE: Window = Window::Tumble { size_ms: 10, offset_ms: 0 };
 
 #[test]
-fn a_window_that_is_over_by_the_clock_comes_out_once() {
+fn window_that_ends_during_a_pause_is_emitted_once() {
     for kind in [Kind::Memory, Kind::Disk] {
         let (mut operator, mut out) = paused(TUMBLE, false, kind);
         assert_eq!(shown(&mut out), [(1, 0)]);
@@ -45,7 +45,7 @@ fn a_window_that_is_over_by_the_clock_comes_out_once() {
             operator.on_clock(&mut out.at(now)).unwrap();
         }
         assert_eq!(shown(&mut out), [(2, 10)]);
-        // Also after a restart.
+        // This still holds after a restart.
         let mut fresh = made(&TUMBLE, false);
         restart(&mut operator, &mut fresh, &mut out);
         fresh.on_pause(Some(90_000));
@@ -61,18 +61,18 @@ fn a_window_that_is_over_by_the_clock_comes_out_once() {
 }
 
 #[test]
-fn rows_that_come_after_the_pause_are_not_late_and_their_window_comes_out_whole() {
+fn rows_after_a_pause_are_not_late_and_their_window_is_emitted_again() {
     let (mut operator, mut out) = paused(TUMBLE, false, Kind::Memory);
     operator.on_clock(&mut out.at(9_000)).unwrap();
     assert_eq!(shown(&mut out), [(1, 0), (2, 10)]);
-    // The buffer of a gateway that was cut off.
+    // These rows simulate the backlog of a gateway that was disconnected.
     operator.on_batch(0, keyed_rows([13, 19, 20, 31].into_iter().map(|time| (1, time))), &mut out.scope()).unwrap();
     operator.on_watermark(31, &mut out.scope()).unwrap();
     assert_eq!((shown(&mut out), operator.untimely().late_rows), (vec![(4, 10), (1, 20)], 0));
 }
 
 #[test]
-fn windows_that_share_slices_come_out_once_each() {
+fn windows_that_share_slices_are_emitted_once_each() {
     let hop = Window::Hop { size_ms: 20, slide_ms: 10, offset_ms: 0 };
     let (mut operator, mut out) = paused(hop.clone(), false, Kind::Memory);
     assert_eq!(shown(&mut out), [(1, -10)]);
@@ -84,7 +84,7 @@ fn windows_that_share_slices_come_out_once_each() {
 }
 
 #[test]
-fn windows_that_feed_others_come_out_once_and_what_comes_later_is_counted() {
+fn windows_that_feed_other_state_fire_once_and_later_rows_count_as_late() {
     let (mut operator, mut out) = paused(TUMBLE, true, Kind::Memory);
     operator.on_clock(&mut out.at(9_000)).unwrap();
     assert_eq!(shown(&mut out), [(1, 0), (2, 10)]);

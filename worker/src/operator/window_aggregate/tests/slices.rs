@@ -1,4 +1,4 @@
-//! Partial results of a site: when slices leave it, and what becomes of them above.
+//! Tests a site's partial results: when slices are emitted, and how the global phase merges them.
 
 use super::*;
 use crate::keys::hash_rows;
@@ -7,7 +7,7 @@ use ef_proto::keys::key_group;
 
 const HOP: Window = Window::Hop { size_ms: 20, slide_ms: 10, offset_ms: 0 };
 
-/// Counts and sums up by key; below (`Phase::Slices`), or above over these key groups.
+/// An operator that counts and sums by key: the site's phase (`Phase::Slices`), or the global phase over these key groups.
 fn made(window: &Window, phase: Phase, key_groups: Range<u16>) -> WindowAggregate {
     let calls = [aggregates(true)[0].clone(), aggregates(true)[3].clone()];
     let (input, output) = match phase {
@@ -27,7 +27,7 @@ fn rows(key: i64, times: &[i64]) -> RecordBatch {
     batch_of(&times.iter().map(row).collect::<Vec<_>>())
 }
 
-/// (key, slice end, rows) of what has left since the last call.
+/// Returns (key, slice end, row count) of the output since the last call.
 fn left(world: &mut World) -> Vec<(i64, i64, i64)> {
     let int = |value: &Value| if let Value::Int(value) = value { *value } else { panic!("{value:?}") };
     let rows = rows_of(&std::mem::take(&mut world.sink.main));
@@ -35,7 +35,7 @@ fn left(world: &mut World) -> Vec<(i64, i64, i64)> {
 }
 
 #[test]
-fn slice_leaves_once_when_it_is_over_and_never_at_a_barrier() {
+fn slice_is_emitted_once_at_its_end_and_never_at_a_barrier() {
     for kind in [Kind::Memory, Kind::Disk] {
         let (mut below, mut out) = (made(&HOP, Phase::Slices, 0..16), World::new(kind));
         below.restore(&mut out.store, &[]).unwrap();
@@ -53,7 +53,7 @@ fn slice_leaves_once_when_it_is_over_and_never_at_a_barrier() {
         assert_eq!(left(&mut out), [(1, 10, 3)]);
         below.on_watermark(10, &mut out.scope()).unwrap();
         assert_eq!(left(&mut out), []);
-        // Also after a restart: behind its slice, and still in time for the window [0, 20).
+        // Also after a restart: this row is too late for its slice, but in time for the window [0, 20).
         let mut fresh = made(&HOP, Phase::Slices, 0..16);
         restart(&mut below, &mut fresh, &mut out);
         fresh.on_batch(0, rows(1, &[4, -1]), &mut out.scope()).unwrap();
@@ -67,7 +67,7 @@ fn slice_leaves_once_when_it_is_over_and_never_at_a_barrier() {
 }
 
 #[test]
-fn slices_of_an_idle_input_leave_before_those_above_go_on_without_it() {
+fn idle_input_flushes_its_slices_before_downstream_advances() {
     let (mut below, mut out) = (made(&HOP, Phase::Slices, 0..16), World::new(Kind::Memory));
     below.on_batch(0, rows(1, &[1, 11]), &mut out.scope()).unwrap();
     below.on_pause(Some(0));
@@ -82,12 +82,12 @@ fn slices_of_an_idle_input_leave_before_those_above_go_on_without_it() {
 }
 
 #[test]
-fn a_day_of_slices_of_two_sites_comes_out_whole_whichever_way_the_cloud_is_rescaled() {
+fn slices_of_two_sites_give_complete_windows_for_any_cloud_rescale() {
     let (slices, keys) = (1_440, 5);
     let expected: Vec<Vec<Value>> = (0..=slices)
         .flat_map(|end| (0..keys).map(move |key| (end * 10, key)))
         .map(|(end, key)| {
-            // Two sites, and the first and the last window have one slice.
+            // There are two sites, and the first and last windows have only one slice.
             let n = if end == 0 || end == slices * 10 { 2 } else { 4 };
             [key, n, n, end - 10, end + 10, end + 9].map(Value::Int).to_vec()
         })

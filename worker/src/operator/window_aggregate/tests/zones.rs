@@ -1,4 +1,4 @@
-//! Windows of instants that follow a zone's clocks, around their changes.
+//! Tests local-time windows around daylight saving changes.
 
 use super::*;
 use ef_proto::zone::Zone;
@@ -12,11 +12,11 @@ fn local() -> [(&'static str, DataType); 3] {
     [start, end, ("window_time", DataType::TimestampLtz(Unit::Milli))]
 }
 
-/// Zones, and in UTC when their clocks change.
+/// Time zones, each with the UTC time of an offset change.
 const CHANGES: [(&str, &str); 6] = [
     ("Europe/Oslo", "2025-03-30 01:00:00"),
     ("Europe/Oslo", "2025-10-26 01:00:00"),
-    // At midnight, and by half an hour.
+    // These zones change at midnight, or by half an hour.
     ("America/Havana", "2025-11-02 05:00:00"),
     ("America/Santiago", "2025-09-07 04:00:00"),
     ("Australia/Lord_Howe", "2025-04-05 15:00:00"),
@@ -24,7 +24,7 @@ const CHANGES: [(&str, &str); 6] = [
 ];
 
 #[test]
-fn local_windows_hold_what_the_clocks_show_and_no_row_is_late() {
+fn local_windows_follow_local_time_and_no_row_is_late() {
     let windows = [
         Window::Tumble { size_ms: DAY, offset_ms: 0 },
         Window::Tumble { size_ms: HOUR, offset_ms: 0 },
@@ -53,7 +53,7 @@ fn local_windows_hold_what_the_clocks_show_and_no_row_is_late() {
                     }
                 }
                 operator.on_batch(0, keyed_rows(times.into_iter().map(|time| (1, time))), &mut out.scope()).unwrap();
-                // The next rows are at least one millisecond behind this.
+                // The next rows are at least one millisecond later than this.
                 operator.on_watermark(now - HOUR - 1, &mut out.scope()).unwrap();
             }
             operator.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
@@ -75,7 +75,7 @@ fn windows_of_the_processing_clock_follow_the_zone_too() {
     let mut operator = WindowAggregate::new(&plan, &input(), &output(&[], &count, &local()), 16, 0..16).unwrap();
     let mut out = World::new(Kind::Memory);
     let change = ef_proto::connector::parse_instant_ms("2025-10-26 01:00:00").expect("a time");
-    // From 01:30 on the clocks of the day, every half an hour: 02:00 and 02:30 come twice.
+    // Every half hour from 01:30 local time: 02:00 and 02:30 occur twice.
     for half in -1..5 {
         let now = change - HOUR + half * HOUR / 2;
         operator.on_clock(&mut out.at(now)).unwrap();
