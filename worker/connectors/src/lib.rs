@@ -1,13 +1,15 @@
-//! Sources, sinks and lookups: what a connector implements ([`Source`], [`Sink`]) and what it is given ([`Place`]).
+//! Sources, sinks and lookups: the traits that a connector implements ([`Source`], [`Sink`]) and the context that it is
+//! given ([`Place`]).
 //!
-//! Each connector has a file or a folder, and describes itself ([`Connector`]); [`CONNECTORS`] lists them. `parse.rs` makes a
-//! plan's part of a table's options, `registry.rs` opens a source by its plan, `sinks.rs` a sink, `lookup/` the table of a lookup
-//! join; `formats.rs` gives them decoders and encoders. Connectors share `net/` (addresses, connections, retries),
-//! `delivery/` (a queue in front of a server that may be away) and `journal/` (a durable log on the worker's disk).
+//! Each connector has a file or a folder. Newer ones describe themselves ([`Connector`]), and [`CONNECTORS`] lists
+//! those. `parse.rs` turns a table's options into its part of the plan, `open_source.rs` opens a source from its plan,
+//! `open_sink.rs` a sink, and `lookup/` the table of a lookup join; `formats.rs` supplies decoders and encoders.
+//! Connectors share `net/` (addresses, connections, retries), `delivery/` (a queue in front of a server that may be
+//! unreachable) and `journal/` (a durable log on the worker's disk).
 //!
-//! A source decodes into the plan's `physical` schema; its task computes the other columns and the watermarks. The task's
-//! thread makes all calls of a source or sink, and none may block for long but where the trait says so: a connector with
-//! async I/O runs it on a thread of its own, behind a bounded queue.
+//! A source decodes into the plan's `physical` schema; its task computes the other columns and the watermarks. All
+//! calls to a source or sink are made on the task's thread, and none may block for long unless the trait documents it:
+//! a connector with async I/O runs it on its own thread, behind a bounded queue.
 
 mod blackhole;
 mod bridge;
@@ -70,6 +72,6 @@ pub use source::{PartitionTimes, Polled, Source, SourceBatch, Times};
 use ef_columns::{error, expr, frame, time};
 use source::check_version;
 
-/// All connectors that describe themselves. A new one is its folder and a line here.
+/// All connectors that describe themselves. To add one, create its folder and list it here.
 pub static CONNECTORS: &[&dyn Connector] =
     &[&elasticsearch::Elasticsearch, &influxdb::InfluxDb, &postgres::POSTGRES, &postgres::JDBC];

@@ -1,5 +1,5 @@
-//! Counters of one operator's subtask, updated by its task once a batch and read by the heartbeat. The table of counters is
-//! [`ef_proto::counters`].
+//! Metrics of one operator's subtask, updated by its task once per batch and read by the heartbeat. The counters are
+//! listed in [`ef_proto::counters`].
 
 mod obstacles;
 mod tap;
@@ -18,31 +18,32 @@ use ef_proto::rpc::{Absence, Backlog, LateRow, SubtaskLoad, WaitsFor};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
-/// Relaxed everywhere: each counter is read alone, and a reader may be a batch behind.
+/// The metrics of one operator's subtask. All atomics are relaxed: each counter is read on its own, and a reader may be
+/// a batch behind.
 #[derive(Debug, Default)]
 pub struct OperatorMetrics {
-    /// By [`Counter`]. Those of the task's time are in `time`.
+    /// Indexed by [`Counter`]. The counters for the task's time are in `time`.
     counts: AtomicCounts,
     pub first_late: OnceLock<LateRow>,
-    /// The place of the first row that a source could not read, and what is wrong with it.
+    /// The location of the first row that a source could not read, and its error.
     pub first_error: OnceLock<String>,
-    /// The same for the first field.
+    /// The location and error of the first field that a source could not read.
     pub field_error: OnceLock<String>,
-    /// What a source found out about its input, each thing once.
+    /// A source's notices about its input, without duplicates.
     notes: Mutex<Vec<Note>>,
-    /// The time of the first of the rows that were too far ahead to move the watermark.
+    /// The timestamp of the first row that was too far ahead to advance the watermark.
     pub ahead_ms: AtomicI64,
-    /// Rows that a sink has taken and that wait on this machine.
+    /// Rows that a sink has accepted and that wait on this machine.
     backlog: Mutex<Option<Backlog>>,
-    /// Sites that a source reads and that have been away for long.
+    /// Sites that a source reads and that have been offline for a long time.
     absent: Mutex<Vec<Absence>>,
     /// The site whose rows a source's event time waits for.
     waits_for: Mutex<Option<WaitsFor>>,
-    /// Reported by the operator's connector and by the upload of its state, not by the task.
+    /// Stall reasons, reported by the operator's connector and by the upload of its state, not by the task.
     pub obstacles: Obstacles,
-    /// i64::MIN before the first.
+    /// The current watermark; `i64::MIN` before the first one.
     pub watermark_ms: AtomicI64,
-    /// The operators below do not wait for the event time of this one until its next watermark.
+    /// The operator is idle: downstream operators do not wait for its event time until its next watermark.
     pub is_idle: AtomicBool,
     pub time: TaskClock,
     pub work: WorkClock,
@@ -58,18 +59,18 @@ impl Default for AtomicCounts {
     }
 }
 
-/// Something that a source found out about its input and went on with: an encoding, a header. A person should know.
+/// A non-fatal observation of a source about its input, such as an encoding or a header, that the user should know.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
-    /// Where it was met first.
+    /// Where in the input it was first seen.
     pub place: String,
     pub what: String,
 }
 
-/// Notes that one subtask keeps: files may differ without end.
+/// Maximum notices per subtask, because every file may produce a different one.
 const NOTES_MAX: usize = 32;
 
-/// What an operator's subtask is, for those who show its counters.
+/// The metrics of an operator's subtask, with its name and role for display.
 #[derive(Clone, Debug)]
 pub struct Metered {
     pub subtask: SubtaskId,
@@ -90,14 +91,14 @@ impl OperatorMetrics {
         OperatorMetrics::with(Obstacles::default())
     }
 
-    /// `obstacles`: those that the subtask's connector has.
+    /// `obstacles`: the stall reasons that the subtask's connector reports to.
     pub fn with(obstacles: Obstacles) -> Arc<OperatorMetrics> {
         let metrics = OperatorMetrics { obstacles, ..OperatorMetrics::default() };
         metrics.watermark_ms.store(i64::MIN, Ordering::Relaxed);
         Arc::new(metrics)
     }
 
-    /// Keeps what nobody has said yet. False: it is known.
+    /// Stores the notice if it is new. False: it is a duplicate, or the limit is reached.
     pub fn note(&self, note: &Note) -> bool {
         let mut notes = lock(&self.notes);
         let new = notes.len() < NOTES_MAX && notes.iter().all(|known| known.what != note.what);
@@ -127,7 +128,7 @@ impl OperatorMetrics {
         self.counts.0[counter as usize].fetch_add(n, Ordering::Relaxed);
     }
 
-    /// For a counter whose sum is kept elsewhere.
+    /// Sets a counter whose total is maintained elsewhere.
     pub fn set(&self, counter: Counter, value: u64) {
         self.counts.0[counter as usize].store(value, Ordering::Relaxed);
     }

@@ -1,5 +1,5 @@
-//! What NOT NULL of a written column means: a row with NULL there fails the job, or is dropped and counted, by
-//! `SET 'table.exec.sink.not-null-enforcer'`. The same for all sinks, so it stands in front of them.
+//! Enforces NOT NULL on written columns: a row with NULL there fails the job, or is dropped and counted, according to
+//! `SET 'table.exec.sink.not-null-enforcer'`. This is the same for all sinks, so it wraps them.
 
 use super::{CommitPermit, Published, Sink};
 use crate::error::{Code, Error, Result};
@@ -13,7 +13,7 @@ use ef_proto::ids::Epoch;
 use ef_proto::rpc::Backlog;
 use ef_proto::schema::Schema;
 
-/// What happens to a row with NULL in a NOT NULL column.
+/// How a row with NULL in a NOT NULL column is handled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Nulls {
     #[default]
@@ -29,7 +29,7 @@ pub struct NotNull {
     dropped: u64,
 }
 
-/// Puts the check before `sink`, if `schema` has a NOT NULL column.
+/// Wraps `sink` in the check, if `schema` has a NOT NULL column.
 pub fn enforced(sink: Box<dyn Sink>, table: &str, schema: &Schema, nulls: Nulls) -> Box<dyn Sink> {
     let fields = schema.fields.iter().enumerate();
     let columns: Vec<_> = fields.filter(|(_, f)| !f.nullable).map(|(at, f)| (at, f.name.clone())).collect();
@@ -167,7 +167,7 @@ mod tests {
         ])
     }
 
-    /// As an edge delivers it: the columns of the query, all of them nullable.
+    /// A batch as the upstream operator delivers it: the columns of the query, all nullable.
     fn batch(ids: [Option<i64>; 3], names: [Option<&str>; 3]) -> RecordBatch {
         let fields = table().fields.into_iter().map(|field| Field { nullable: true, ..field }).collect();
         let notes = StringArray::from(vec![None::<&str>; 3]);

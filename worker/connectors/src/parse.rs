@@ -1,4 +1,4 @@
-//! From a table's options to what a plan carries of its connector.
+//! Parses a table's options into the connector settings that a plan carries.
 
 use crate::CONNECTORS;
 use crate::connector::{About, Connector, LooksUp, Reads, Table, Use, Writes};
@@ -10,12 +10,12 @@ use ef_proto::connector::{
     SourceConnector,
 };
 
-/// All connectors, as people read about them.
+/// The user-facing descriptions of all connectors.
 pub fn all() -> impl Iterator<Item = &'static About> {
     TYPED.iter().chain(CONNECTORS.iter().map(|connector| connector.about()))
 }
 
-/// The keys of METADATA columns that a connector has; None for a connector that there is not.
+/// The keys of a connector's METADATA columns; None for an unknown connector.
 pub fn metadata_keys(name: &str) -> Option<&'static [&'static str]> {
     all().find(|about| about.name == name).map(|about| about.metadata)
 }
@@ -52,13 +52,13 @@ pub fn parse_lookup(given: &Given, options: &mut Options) -> Result<(LookupConne
     Ok((LookupConnector::Described(DescribedLookup { connector, keys }), format))
 }
 
-/// The connector of this name that describes itself.
+/// The connector of this name in `CONNECTORS`.
 pub(crate) fn connector(name: &str) -> error::Result<&'static dyn Connector> {
     let found = CONNECTORS.iter().find(|connector| connector.about().name == name);
     found.copied().ok_or_else(|| Error::invalid(format!("this version of EdgeFlow has no connector '{name}'")))
 }
 
-/// None: it is one of those whose options are typed in the plan.
+/// Finds the table's connector. None: it is one of the connectors whose options have their own type in the plan.
 fn find(options: &mut Options, wanted: Use) -> Result<Option<&'static dyn Connector>, OptionError> {
     let names: Vec<String> =
         all().filter(|about| about.uses.contains(&wanted)).map(|about| format!("'{}'", about.name)).collect();

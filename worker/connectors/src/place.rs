@@ -1,4 +1,4 @@
-//! What a connector's subtask is given.
+//! The context that a connector's subtask is given.
 
 use crate::Bridges;
 use crate::metrics::Obstacles;
@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Where a source's or sink's subtask stands.
+/// The identity, directories and secrets of a source's or sink's subtask.
 #[derive(Clone, Debug)]
 pub struct Place {
     pub table: String,
@@ -19,29 +19,30 @@ pub struct Place {
     pub job: String,
     /// Distinguishes the files of one operator from those of another that writes to the same table.
     pub operator: OperatorId,
-    /// The job's deployment: grows with every start, so that no name of an earlier one is used again.
+    /// The number of the job's deployment. It grows with every start, so that no name from an earlier deployment is reused.
     pub incarnation: u64,
     /// Milliseconds since the epoch when the task started.
     pub now_ms: i64,
-    /// Of this worker.
+    /// The secrets available on this worker.
     pub secrets: Secrets,
-    /// A directory for this subtask alone, on this worker; it is made by whoever needs it, and does not outlive the
-    /// deployment.
+    /// A private directory for this subtask on this worker. The code that needs it creates it, and it does not outlive
+    /// the deployment.
     pub scratch: PathBuf,
-    /// On the disk of both directories.
+    /// The budget of the disk that holds `scratch` and `durable`.
     pub room: Room,
-    /// A directory of this operator of this job on this worker, that outlives deployments and restarts of the worker: for
-    /// what was acknowledged to a device and is in no checkpoint yet. None: this process keeps nothing.
+    /// A directory for this operator of this job on this worker that outlives deployments and worker restarts. It holds
+    /// data that was acknowledged to a device and is not in a checkpoint yet. None: this process has no durable
+    /// storage.
     pub durable: Option<PathBuf>,
-    /// True when nobody can go on with the job after this deployment: what other servers keep for it is of no use. Known from
-    /// the start where checkpoints go with the process, else when the job ends.
+    /// True when the job cannot be resumed after this deployment, so that state which other servers keep for it is
+    /// useless. Set from the start if checkpoints end with the process, otherwise when the job ends.
     pub last: Arc<AtomicBool>,
     /// The job writes rows that a source cannot decode to an error table.
     pub keeps_errors: bool,
-    /// Completed checkpoints that are kept: the job may start from each of them.
+    /// Number of retained completed checkpoints: the job may start from any of them.
     pub retained: usize,
     pub bridges: Bridges,
-    /// Where its connector, with all threads, tells what keeps it from its work.
+    /// Where the connector and its threads report why the subtask is stalled.
     pub obstacles: Obstacles,
 }
 

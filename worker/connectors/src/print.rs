@@ -1,5 +1,6 @@
-//! `'connector' = 'print'`: Flink's lines, `+I[a, b]`, with the table's identifier before them and the subtask's
-//! number (from 1) when there are several. At least once: a restored job prints again what it printed since then.
+//! `'connector' = 'print'`: prints rows in Flink's format, `+I[a, b]`, prefixed with the table's identifier, and with
+//! the subtask's number (from 1) when there are several. At least once: a restored job prints the rows since the
+//! checkpoint again.
 
 use super::Place;
 use crate::error::Result;
@@ -52,7 +53,7 @@ fn write_row(views: &[View<'_>], row: usize, out: &mut Vec<u8>) {
     out.push(b']');
 }
 
-/// A value as Flink's `Row.toString` shows it: text bare, nested rows with their kind.
+/// Writes a value as Flink's `Row.toString` does: strings unquoted, and nested rows with their kind.
 pub(super) fn write_value(view: &View<'_>, row: usize, out: &mut Vec<u8>) {
     if view.is_null(row) {
         return out.extend_from_slice(b"null");

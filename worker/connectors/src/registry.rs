@@ -1,4 +1,4 @@
-//! The registry of sources: from the plan's typed options to a running connector.
+//! Opens a source: turns the plan's typed options into a running connector.
 
 use super::bridge::BridgeSource;
 use super::filesystem::FilesystemSource;
@@ -10,8 +10,8 @@ use ef_proto::connector::{DescribedSource, SourceConnector};
 use ef_proto::features::Feature;
 use ef_proto::plan;
 
-/// One subtask of a source. `restored`: the positions of all old subtasks; none at a fresh start. `clock`: for pacing
-/// and for looking after new files; no value of a row depends on it but CURRENT times of generators.
+/// Opens one subtask of a source. `restored`: the positions of all old subtasks; empty at a fresh start. `clock`: for
+/// pacing and for polling for new files; no row value depends on it except the CURRENT times of generators.
 pub fn source(source: &plan::Source, place: &Place, restored: &[Vec<u8>], clock: Clock) -> Result<Box<dyn Source>> {
     match &source.connector {
         SourceConnector::Filesystem(options) => {

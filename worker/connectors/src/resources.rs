@@ -1,8 +1,8 @@
-//! What this process has used so far and what it may use, from the operating system's own accounting.
+//! The resource usage and limits of this process, from the operating system's accounting.
 
 use std::path::Path;
 
-/// CPU seconds (user and system) and the largest resident set.
+/// CPU seconds (user and system) and the peak resident set size.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Usage {
     pub cpu_seconds: f64,
@@ -52,10 +52,10 @@ pub fn machine_memory_bytes() -> u64 {
 /// The name of this host; None if it has none.
 pub fn host_name() -> Option<String> {
     let mut name = [0u8; 256];
-    // SAFETY: gethostname writes at most as many bytes as it is told.
+    // SAFETY: gethostname writes at most the given number of bytes.
     let result = unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len()) };
     let name = std::ffi::CStr::from_bytes_until_nul(&name).ok().filter(|_| result == 0)?;
-    // The default name of machines without a configured one.
+    // `localhost` is the default name of machines without a configured one.
     name.to_str().ok().filter(|name| !name.is_empty() && !name.starts_with("localhost")).map(String::from)
 }
 
@@ -66,12 +66,12 @@ pub fn ignores(signal: i32) -> bool {
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask >> (signal - 1) & 1 == 1)
 }
 
-/// The lowest memory limit of a process's control group and the groups above it; None: without a limit. `membership`
+/// The lowest memory limit of a process's control group and its ancestors; None: there is no limit. `membership`
 /// is the content of /proc/self/cgroup.
 fn group_memory_bytes(mounted: &Path, membership: &str) -> Option<u64> {
     let mut lowest: Option<u64> = None;
     for line in membership.lines() {
-        // `0::/path` (version 2), `9:memory:/path` (version 1).
+        // Lines look like `0::/path` (cgroup v2) or `9:memory:/path` (cgroup v1).
         let mut parts = line.splitn(3, ':').skip(1);
         let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { continue };
         let (root, file) = match controllers {

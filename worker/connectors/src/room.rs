@@ -1,8 +1,8 @@
-//! The disk of a data directory as one pool for all logs and checkpoints of the process. Each kind of use leaves room
-//! for the more important ones: first rows that wait for the parent site stop growing, then the input that sources
-//! acknowledge; checkpoints, state and small files may use the rest. So there is always room for a checkpoint, which
-//! lets the logs be shortened. One exception: if a source takes in rows faster than its job reads them, the source
-//! stops before the rows for the parent site do, because these are made from its rows.
+//! The disk budget: the disk of a data directory as one pool for all logs and checkpoints of the process. Each kind of
+//! use leaves space for the more important ones: first the rows that wait for the parent site stop growing, then the
+//! input that sources acknowledge; checkpoints, state and small files may use the rest. So there is always space for a
+//! checkpoint, which lets the logs be truncated. One exception: if a source ingests rows faster than its job reads
+//! them, the source stops before the rows for the parent site do, because those are computed from its rows.
 
 pub use ef_store::Space;
 use std::fmt;
@@ -10,31 +10,30 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Rows for the parent site leave this part of the disk free, within these bounds.
+/// Rows for the parent site leave one part in this many of the disk free, within these bounds.
 const KEPT_PART: u64 = 16;
 const KEPT_MIN: u64 = 4 << 20;
 const KEPT_MAX: u64 = 64 << 20;
-/// At most this part of the disk is kept free for checkpoints, however large they are.
+/// At most one part in this many of the disk is reserved for checkpoints, however large they are.
 const KEPT_PART_MAX: u64 = 4;
 
-/// Size of a log's files: this part of the log's limit or of the disk, so that a full log can be shortened in small
-/// steps.
+/// A log file's size is the log's limit or the disk size divided by this, so that a full log can be truncated in small steps.
 const FILE_PART: u64 = 64;
 const FILE_MIN: u64 = 256 << 10;
 const FILE_MAX: u64 = 16 << 20;
 
-/// What disk space is needed for.
+/// The purpose for which a log needs disk space, which determines its priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
     /// The log of rows that wait for the parent site.
     Uplink,
     /// Input that a source has acknowledged, and rows that a sink holds until their checkpoint has completed.
     Input,
-    /// Further input of a source whose job has much left to read.
+    /// Further input of a source whose job has a large unread backlog.
     Unread,
 }
 
-/// The state of the disk, as the rules use it.
+/// The size of the disk and of its checkpoints, from which the reserves are computed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pool {
     pub total: u64,
@@ -66,7 +65,7 @@ impl Pool {
     }
 }
 
-/// The free space of the data directory. Clones share it; without a disk it is unlimited.
+/// The disk space that logs and checkpoints may use in the data directory. Clones share it; without a disk it is unlimited.
 #[derive(Clone, Default)]
 pub struct Room(Option<Arc<Shared>>);
 
@@ -97,13 +96,13 @@ impl Room {
         Room(Some(Arc::new(Shared { directory, disk, limit, taken, checkpoints, uplink, log_lasts_ms })))
     }
 
-    /// For the disk that holds this directory.
+    /// The budget for the disk that holds this directory.
     pub fn on(directory: &Path, limit: Option<u64>) -> Room {
         let (shown, directory) = (directory.to_path_buf(), directory.to_path_buf());
         Room::of(Some(shown), Box::new(move || ef_store::space(&directory)), limit)
     }
 
-    /// Which space is exhausted, for messages.
+    /// Describes which space is exhausted, for messages.
     pub fn shortage(&self) -> String {
         let Some(shared) = &self.0 else { return "the disk is full".into() };
         let place =
@@ -111,7 +110,7 @@ impl Room {
         let free = |limit: u64| limit.saturating_sub(shared.taken.load(Ordering::Relaxed));
         let disk_free = (shared.disk)().map_or(0, |disk| disk.free);
         match shared.limit.is_some_and(|limit| free(limit) < disk_free) {
-            true => format!("the room{place} is used up ('--disk')"),
+            true => format!("the disk budget{place} is used up ('--disk')"),
             false => format!("the disk{place} is full"),
         }
     }
@@ -136,7 +135,7 @@ impl Room {
         free.saturating_sub(self.pool(total).keep(need, held))
     }
 
-    /// Bytes that a source may take in now. Its log has `held` bytes, of which the job has not read `unread`.
+    /// Bytes that a source may ingest now. Its log has `held` bytes, of which the job has not read `unread`.
     pub fn intake(&self, held: u64, unread: u64) -> u64 {
         let Some(Space { total, .. }) = self.space() else { return u64::MAX };
         let need = if self.pool(total).is_small(unread) { Need::Input } else { Need::Unread };
@@ -148,16 +147,16 @@ impl Room {
         self.pool(self.space().map_or(u64::MAX, |disk| disk.total)).file_bytes(limit)
     }
 
-    /// Largest number of bytes for the parent site that are in no checkpoint. It shrinks as the disk fills up: these
-    /// bytes can neither be sent nor deleted, and are written again after a failure.
+    /// Maximum bytes for the parent site that may be written between two checkpoints. It shrinks as the disk fills up:
+    /// these bytes can neither be sent nor deleted, and are written again after a failure.
     pub fn between_checkpoints(&self) -> u64 {
         let Some(Space { total, free }) = self.space() else { return u64::MAX };
         let kept = self.pool(total).keep(Need::Uplink, u64::MAX);
-        // Together with one more chunk and the sources' input this leaves room for the checkpoint itself.
+        // Even with one more chunk and the sources' input, this leaves space for the checkpoint itself.
         (free.saturating_sub(kept) / 16).max(kept / 8)
     }
 
-    /// The size of a log has changed from `before` to `now`.
+    /// Records that the size of a log has changed from `before` to `now`.
     pub fn changed(&self, before: &mut u64, now: u64) {
         let Some(shared) = &self.0 else { return };
         let before = std::mem::replace(before, now);
@@ -177,20 +176,20 @@ impl Room {
         self.0.as_ref().map_or(0, |shared| shared.uplink.load(Ordering::Relaxed))
     }
 
-    /// A log for the parent site will reach its limit after this time, at the current rate of rows.
+    /// Records that a log for the parent site will reach its limit after this time, at the current rate of rows.
     pub fn log_lasts(&self, ms: u64) {
         if let Some(shared) = &self.0 {
             shared.log_lasts_ms.fetch_min(ms, Ordering::Relaxed);
         }
     }
 
-    /// The shortest time that a log has reported since the last call.
+    /// The shortest time until full that any log has reported since the last call.
     pub fn take_log_lasts_ms(&self) -> Option<u64> {
         let least = self.0.as_ref()?.log_lasts_ms.swap(u64::MAX, Ordering::Relaxed);
         (least < u64::MAX).then_some(least)
     }
 
-    /// The measured size of the data directory, and of the checkpoints in it.
+    /// Sets the measured size of the data directory, and of the checkpoints in it.
     pub fn measured(&self, taken: u64, checkpoints: u64) {
         if let Some(shared) = &self.0 {
             shared.taken.store(taken, Ordering::Relaxed);

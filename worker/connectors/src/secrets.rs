@@ -20,17 +20,17 @@ impl Secrets {
         Secrets { directory }
     }
 
-    /// From `--secrets-dir`, or else from the directory that EDGEFLOW_SECRETS_DIR names.
+    /// Uses `--secrets-dir`, or else the directory that EDGEFLOW_SECRETS_DIR names.
     pub fn given(directory: Option<PathBuf>) -> Secrets {
         Secrets::new(directory.or_else(|| std::env::var_os("EDGEFLOW_SECRETS_DIR").map(PathBuf::from)))
     }
 
-    /// The text with the values of its secrets. Errors name the secret and the places where it was searched.
+    /// Resolves the secrets in a template. Errors name the secret and where it was searched for.
     pub fn reveal(&self, template: &Template) -> Result<Revealed> {
         template.reveal(|name| self.value(name).map_err(Failed)).map_err(|Failed(error)| error)
     }
 
-    /// The values of the secrets in a text, to be hidden in messages.
+    /// The values of the secrets in a template, to be hidden in messages.
     pub fn values(&self, template: &Template) -> Result<Vec<String>> {
         let mut values = Vec::new();
         let revealed = template.reveal(|name| {
@@ -94,7 +94,7 @@ impl Hidden {
     }
 }
 
-/// The variable for a secret: `mqtt-password` is in `EDGEFLOW_SECRET_MQTT_PASSWORD`.
+/// The environment variable for a secret: `mqtt-password` is in `EDGEFLOW_SECRET_MQTT_PASSWORD`.
 fn variable(name: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
     format!("EDGEFLOW_SECRET_{}", name.chars().map(plain).collect::<String>())
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_are_read_from_files_and_missing_ones_are_told_with_the_places() {
+    fn secrets_are_read_from_files_and_missing_ones_name_the_locations() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(directory.path().join("token"), "t0p\n").expect("it is ours");
         let secrets = Secrets::new(Some(directory.path().into()));

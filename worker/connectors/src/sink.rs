@@ -1,4 +1,4 @@
-//! What a sink implements. The task's thread makes all calls.
+//! The `Sink` trait and its types. All calls are made on the task's thread.
 
 use crate::error::Result;
 use crate::metrics::OperatorMetrics;
@@ -29,7 +29,7 @@ impl CommitPermit {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Published {
-    /// Everything that `commit` was called for.
+    /// Everything that `commit` was called for is published.
     All,
     UpTo(Epoch),
 }
@@ -37,16 +37,16 @@ pub enum Published {
 /// The state from which a sink starts.
 #[derive(Debug, Default)]
 pub struct SinkRestore<'a> {
-    /// The blobs of all old subtasks, from the checkpoint of `permit`. Both are empty at a fresh start.
+    /// The state blobs of all old subtasks, from the checkpoint of `permit`. Both are empty at a fresh start.
     pub blobs: &'a [Vec<u8>],
     pub permit: Option<CommitPermit>,
     /// Staged files of the old subtasks whose index modulo the parallelism is this subtask's.
     pub files: Vec<Restored>,
 }
 
-/// A sink's subtask. Rows become visible by `commit` (transactional) or by `write` (print, stdout).
+/// A sink's subtask. Rows become visible on `commit` (transactional sinks) or on `write` (print, stdout).
 pub trait Sink: Send {
-    /// Rows of the sink's input schema (`_op` last when the plan's sink is a changelog).
+    /// Writes rows of the sink's input schema (with `_op` last when the plan's sink is a changelog).
     fn write(&mut self, batch: &RecordBatch) -> Result<()>;
 
     /// Blocks until the server has answered once. Err: the reason why it has not answered within this time.
@@ -54,17 +54,18 @@ pub trait Sink: Send {
         Ok(())
     }
 
-    /// The watermark of the sink's input.
+    /// Called when the watermark of the sink's input advances.
     fn on_watermark(&mut self, _watermark: i64) {}
 
-    /// The input is idle: it holds back no event time until its next watermark.
+    /// Called when the input becomes idle: it does not hold back event time until its next watermark.
     fn on_idle(&mut self) {}
 
-    /// The barrier of `epoch`: makes all rows written so far durable, and returns what is needed to commit them later,
-    /// including all earlier uncommitted epochs. Opaque; passed to `connector::sink` at a restore.
+    /// Called at the barrier of `epoch`: makes all rows written so far durable, and returns the state needed to commit
+    /// them later, including all earlier uncommitted epochs. The state is opaque, and is passed to `connector::sink` on
+    /// restore.
     fn prepare(&mut self, epoch: Epoch) -> Result<Vec<u8>>;
 
-    /// As `prepare`, for a sink that keeps unpublished rows in files. They are uploaded with the checkpoint's state.
+    /// Like `prepare`, for a sink that stores unpublished rows in files. They are uploaded with the checkpoint's state.
     fn stage(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<Staged>)> {
         Ok((self.prepare(epoch)?, None))
     }
@@ -77,13 +78,13 @@ pub trait Sink: Send {
     fn confirm(&mut self, _sequence: u64) {}
 
     /// Publishes everything prepared up to the permit's epoch. Idempotent. A sink that writes over a network hands the
-    /// permit to a thread of its own, and reports the end by `published`.
+    /// permit to its own thread, and reports completion through `published`.
     fn commit(&mut self, _permit: &CommitPermit) -> Result<()> {
         Ok(())
     }
 
     /// The input has ended: no row follows, and the sink is not started again after the last checkpoint. A sink whose
-    /// rows wait on this machine reports by `published` when they have arrived.
+    /// rows wait on this machine reports through `published` when they have arrived.
     fn ended(&mut self) -> Result<()> {
         Ok(())
     }
@@ -92,18 +93,18 @@ pub trait Sink: Send {
     fn stopped(&mut self) {}
 
     /// How far the sink has published what `commit` was called for. The task polls it until all is published. Err:
-    /// publishing has failed for good.
+    /// publishing has failed permanently.
     fn published(&mut self) -> Result<Published> {
         Ok(Published::All)
     }
 
-    /// Called about every 10 ms: flushes output that users are watching, and starts new files by time.
+    /// Called about every 10 ms: flushes output that users are watching, and rolls files by time.
     fn on_clock(&mut self, _now_ms: i64) -> Result<()> {
         Ok(())
     }
 
-    /// Whether the sink needs a checkpoint before the next regular one, because too many rows wait for it. True once
-    /// for each need.
+    /// Whether the sink needs a checkpoint before the next regular one, because too many rows wait for it. Returns true
+    /// only once per request.
     fn wants_checkpoint(&mut self) -> bool {
         false
     }
@@ -114,7 +115,7 @@ pub trait Sink: Send {
         Ok(false)
     }
 
-    /// A call that makes blocked calls of `write` and `prepare` fail, because the task is cancelled. None: this sink
+    /// A function that makes blocked calls of `write` and `prepare` fail when the task is cancelled. None: this sink
     /// never blocks for long.
     fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
         None
@@ -125,18 +126,18 @@ pub trait Sink: Send {
         0
     }
 
-    /// Rows dropped because a NOT NULL column was NULL, or because a server refused them for good.
+    /// Rows dropped because a NOT NULL column was NULL, or because a server rejected them permanently.
     fn rows_dropped(&self) -> u64 {
         0
     }
 
-    /// Sets the counters that the sink keeps itself.
+    /// Copies the counters that the sink maintains itself into the metrics.
     fn count(&self, to: &OperatorMetrics) {
         to.set(Counter::Bytes, self.bytes_written());
         to.set(Counter::DroppedRows, self.rows_dropped());
     }
 
-    /// Rows that wait on this machine's disk until the parent site takes them. None: this sink keeps none there.
+    /// Rows that wait on this machine's disk until the parent site accepts them. None: this sink stores none there.
     fn backlog(&self) -> Option<Backlog> {
         None
     }

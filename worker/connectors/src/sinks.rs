@@ -1,4 +1,4 @@
-//! The registry of sinks.
+//! Opens a sink: turns the plan's typed options into a running connector.
 
 use super::blackhole::Blackhole;
 use super::bridge::BridgeSink;
@@ -22,20 +22,20 @@ use ef_proto::schema::Schema;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long the server of a sink may take to answer when the job's new text starts: longer than one attempt, which says why
-/// it fails.
+/// How long a sink's server may take to answer when a new revision of the job starts. It is longer than one attempt,
+/// whose error explains the failure.
 const ANSWER: Duration = Duration::from_secs(15);
 
-/// What a job demands of all its sinks.
+/// The job-wide requirements for all sinks: NOT NULL handling, and whether servers must answer at the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Enforcer {
     nulls: Nulls,
-    /// A sink starts only when its server answers. Else it waits for the server while it runs.
+    /// A sink starts only if its server answers. Otherwise it starts at once, and waits for the server while it runs.
     answers: bool,
 }
 
 impl Enforcer {
-    /// As the options of the job's plan say; the planner has checked the values.
+    /// Reads the requirements from the plan's options; the planner has checked the values.
     pub fn of(config: &BTreeMap<String, String>) -> Enforcer {
         let nulls = config.get("table.exec.sink.not-null-enforcer");
         let drops = nulls.is_some_and(|value| value.eq_ignore_ascii_case("DROP"));
@@ -43,7 +43,7 @@ impl Enforcer {
     }
 }
 
-/// Opens one subtask of a sink. `schema` without `_op`. `bugs` are the negative controls of the exactly-once tests.
+/// Opens one subtask of a sink. `schema` excludes `_op`. `bugs`: planted bugs for the exactly-once tests.
 pub fn sink(
     spec: &plan::Sink,
     schema: &Schema,
@@ -65,7 +65,7 @@ pub fn sink(
         SinkConnector::Print { prefix } => {
             Box::new(Stdout::new(Box::new(Print::new(prefix.as_deref(), schema, spec.changelog, place))))
         }
-        // Columns of a query that nobody declared.
+        // No NOT NULL check: the columns of a bare query belong to no declared table.
         SinkConnector::Stdout => return Ok(Box::new(Stdout::of_select(schema, spec.changelog))),
         SinkConnector::Blackhole => Box::new(Blackhole),
         #[cfg(feature = "kafka")]

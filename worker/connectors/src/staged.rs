@@ -1,4 +1,5 @@
-//! Snapshots on their way to the checkpoint's store and back: of keyed state, and of sinks that keep rows in files.
+//! Snapshots that are uploaded to or downloaded from the checkpoint store: those of keyed state, and of sinks that
+//! store rows in files.
 
 use ef_columns::error::{Code, Error, Result};
 use ef_proto::checkpoint::Layout;
@@ -18,14 +19,14 @@ pub struct Restored {
 /// A snapshot on local disk or in memory, ready for upload. Dropping it removes the local files.
 #[derive(Debug)]
 pub struct Staged {
-    /// Number of this snapshot among those of the store.
+    /// Sequence number of this snapshot within its store.
     pub sequence: u64,
     /// Identifies this open store; part of the paths of uploaded files.
     pub db_uid: String,
     pub layout: Layout,
     pub key_groups: Range<u16>,
     pub files: Vec<StagedFile>,
-    /// Deleted with its content when the value is dropped.
+    /// The local directory of the files, deleted with its content when the snapshot is dropped.
     pub directory: Option<tempdir::Owned>,
     pub synced: Synced,
 }
@@ -47,8 +48,8 @@ impl Synced {
         if !self.failed.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let message = "its state could not be synced to disk, so that no further checkpoint can be made of it; it goes on \
-                       from the last one";
+        let message = "its state could not be synced to disk, so that no further checkpoint can be taken of it; it resumes \
+         from the last one";
         Err(Error::new(Code::Unavailable, message))
     }
 }

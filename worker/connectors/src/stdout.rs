@@ -1,5 +1,5 @@
 //! Standard output as a sink. The bare final SELECT is NDJSON on a pipe, and a growing table on a terminal (header once,
-//! columns padded by type); `print` has lines of its own.
+//! columns padded by type); `print` has its own line format.
 
 use super::Sink;
 use super::print::write_value;
@@ -13,7 +13,7 @@ use std::io::{self, IsTerminal, Write};
 
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Writes whole lines, so that the lines of concurrent subtasks do not mix.
+/// A sink to standard output. It writes whole lines, so that the lines of concurrent subtasks do not mix.
 pub struct Stdout {
     out: Box<dyn Write + Send>,
     encoder: Box<dyn Encoder>,
@@ -50,7 +50,7 @@ impl Stdout {
     }
 }
 
-/// When the sink is dropped, it prints the rows that it still has. An error cannot be reported any more.
+/// Prints the buffered rows when the sink is dropped. An error can no longer be reported.
 impl Drop for Stdout {
     fn drop(&mut self) {
         let _ = self.flush();
@@ -137,7 +137,7 @@ impl Encoder for Table {
     }
 }
 
-/// Column width that fits most values of a type. Longer values move the rest of their line.
+/// Column width that fits most values of a type. Longer values shift the rest of their line.
 fn width(ty: &DataType) -> usize {
     match ty {
         DataType::Boolean => 5,
@@ -175,7 +175,7 @@ pub(super) mod tests {
     use ef_proto::schema::Field;
     use std::sync::{Arc, Mutex};
 
-    /// A pipe whose other end is the test.
+    /// An in-memory pipe that the test reads.
     #[derive(Clone, Default)]
     pub struct Pipe {
         bytes: Arc<Mutex<Vec<u8>>>,
@@ -264,7 +264,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_closed_pipe_says_so() {
+    fn closed_pipe_is_reported() {
         let (schema, batch) = rows();
         let pipe = Pipe { closed: true, ..Pipe::default() };
         let mut sink = Stdout::to(Box::new(pipe), lines(&schema, true));

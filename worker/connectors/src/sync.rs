@@ -1,5 +1,5 @@
-//! Locks that ignore poisoning. A thread that panics fails its task by another way, and the other threads still need
-//! the state to end in order.
+//! Locks that ignore poisoning. A panicking thread fails its task by other means, and the other threads still need the
+//! state to shut down cleanly.
 
 use std::sync::{LockResult, Mutex, MutexGuard, PoisonError};
 
@@ -7,7 +7,7 @@ pub fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     unpoisoned(mutex.lock())
 }
 
-/// The result of a lock, or of a wait for a `Condvar`.
+/// Unwraps the result of a lock or a `Condvar` wait, ignoring poisoning.
 pub fn unpoisoned<T>(result: LockResult<T>) -> T {
     result.unwrap_or_else(PoisonError::into_inner)
 }

@@ -344,7 +344,7 @@ mod tests {
         tell.send(retry()).expect("it listens");
         tell.send(retry()).expect("it listens");
         let error = outbox.push(Box10(3)).expect_err("the thread has given up");
-        assert_eq!(error.message, "away; given up after 2 attempts ('sink.max-retries')");
+        assert_eq!(error.message, "away; giving up after 2 attempts ('sink.max-retries')");
         assert_eq!(outbox.settle().expect_err("still"), error);
     }
 
@@ -358,7 +358,7 @@ mod tests {
         let waiting = std::thread::spawn(move || outbox.push(Box10(3)));
         interrupt();
         let error = waiting.join().expect("no panic").expect_err("it waited for ever");
-        assert!(error.message.contains("told to leave"), "{error}");
+        assert!(error.message.contains("was cancelled"), "{error}");
     }
 
     #[test]

@@ -88,7 +88,7 @@ impl Metadata {
     }
 }
 
-/// Of several headers with the same name the last one wins, as in Flink.
+/// If several headers have the same name the last one wins, as in Flink.
 fn headers(column: &mut Column, record: &Record<'_>) {
     let mut all: Vec<(Vec<u8>, Option<Vec<u8>>)> = Vec::new();
     record.headers(|name, value| {

@@ -1,8 +1,9 @@
-//! Reads partitions: each is a lane with a queue, and [`pace`] chooses the next one.
+//! The Kafka source: each partition has a queue and its own watermark, and [`pace`] chooses which to read next.
 //!
-//! The position has the records of returned batches. A partition that is not read is paused: its queue fills up to its
-//! share of memory ([`consumer`]), and then no more is fetched. When a checkpoint completes, its offsets are committed
-//! to the consumer group, for tools that show the lag. They are only read at the first start of a job.
+//! The position covers the records of returned batches. A partition that is not read is paused: its queue fills up to
+//! its share of memory ([`consumer`]), and then no more is fetched. When a checkpoint completes, its offsets are
+//! committed to the consumer group, for tools that show the lag. Committed offsets are only read at the first start of
+//! a job.
 
 use super::super::{Clock, Place, Polled, Source};
 use super::assign;
@@ -29,7 +30,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::time::Duration;
 
-/// Largest number of unfinished checkpoints that are remembered; aborted ones are dropped in this way.
+/// Maximum number of unfinished checkpoints whose offsets are stored. This limit eventually drops aborted ones.
 const SNAPSHOTS_MAX: usize = 64;
 
 /// How long a task waits for its client to close.
@@ -58,7 +59,7 @@ struct Lane {
     of: Partition,
     progress: Progress,
     number: usize,
-    /// None: the partition was read to its end.
+    /// The partition's queue. None: the partition was read to its end.
     queue: Option<Queue>,
     pace: Pace,
     /// The broker has accepted a fetch at `progress.next`, or there is nothing to fetch. An offset that is out of
@@ -74,7 +75,7 @@ struct Reader {
     /// Without watermarks a batch may have rows of several partitions.
     mixes: bool,
     lanes: Vec<Lane>,
-    /// Created when the partitions are known. Dropped after `lanes`, whose queues belong to it.
+    /// Created when the partitions are known. Dropped after `lanes`, whose queues belong to this client.
     client: Option<Arc<Client>>,
     /// Partitions of the checkpoint, until the first discovery has succeeded.
     waiting: BTreeMap<Partition, Progress>,
@@ -83,9 +84,9 @@ struct Reader {
     /// This subtask has finished its first partition discovery.
     found: bool,
     answers: Receiver<Answer>,
-    /// Reports trouble to the finder. Dropping it ends the finder.
+    /// Signals consumer errors to the discovery thread. Dropping it ends that thread.
     finder: SyncSender<()>,
-    /// Number of the client's errors that were reported to the finder.
+    /// Number of the client's errors that were signalled to the discovery thread.
     errors: u64,
     events: VecDeque<Polled>,
     /// An error that the next poll returns, after the rows before it.
@@ -116,7 +117,7 @@ impl Reader {
             .map(|(of, progress)| (of.clone(), *progress))
             .collect();
         let origin = restored.origin.clone();
-        // Wrong properties are reported before the job runs.
+        // Validate the properties now, so that errors are reported before the job runs.
         client::config(&options.client, For::Consumer, &place.secrets)?;
         let now_ms = clock();
         let finder = Finder {
@@ -130,7 +131,7 @@ impl Reader {
             server: place.obstacles.reporter(),
         };
         let (answer, answers) = sync_channel(1);
-        let (trouble, gone) = sync_channel(1);
+        let (errors_to_finder, gone) = sync_channel(1);
         std::thread::Builder::new()
             .name("kafka-finder".into())
             .spawn(move || finder.run(&answer, &gone))
@@ -147,7 +148,7 @@ impl Reader {
             origin,
             found: false,
             answers,
-            finder: trouble,
+            finder: errors_to_finder,
             errors: 0,
             events: VecDeque::new(),
             failed: None,
@@ -166,8 +167,8 @@ impl Reader {
         for (of, progress) in found {
             let done = progress.end.is_some_and(|end| progress.next >= end);
             let mut queue = None;
-            // The lane's number is its index: lanes of unbounded sources are never closed, and bounded sources get no
-            // new ones.
+            // The number reported to the task is the index among opened partitions: an unbounded source never closes a
+            // partition, and a bounded source gets no new ones.
             let number = self.lanes.iter().filter(|lane| lane.number != usize::MAX).count();
             if !done {
                 if self.client.is_none() {
@@ -201,12 +202,12 @@ impl Reader {
         Ok(())
     }
 
-    /// The topics of these partitions were replaced: they are read from the given offsets.
+    /// Seeks these partitions to the given offsets, because their topics were replaced.
     fn begin_anew(&mut self, anew: &BTreeMap<Partition, Progress>) -> Result<()> {
         let mut changed = Vec::new();
         for lane in &mut self.lanes {
             let Some(begin) = anew.get(&lane.of) else { continue };
-            // Otherwise librdkafka has noticed that the new topic is shorter, and has already restarted there.
+            // Without a topic id, librdkafka has already noticed that the new topic is shorter, and has reset the offset itself.
             if lane.progress.topic.is_some()
                 && let Some(queue) = &mut lane.queue
             {
@@ -257,13 +258,13 @@ impl Reader {
         }
         let errors = client.context().errors();
         if std::mem::replace(&mut self.errors, errors) != errors {
-            // One waiting message is enough.
+            // One pending signal is enough.
             let _ = self.finder.try_send(());
         }
         Ok(())
     }
 
-    /// Chooses the lane that is furthest behind and has records.
+    /// Chooses the partition that is furthest behind and has records.
     fn choose(&mut self, watermarks: &[i64], now_ms: i64) -> Choice {
         let standings = self.lanes.iter_mut().enumerate().filter_map(|(lane, Lane { number, queue, pace, .. })| {
             let ready = queue.as_ref()?.ready();
@@ -272,7 +273,7 @@ impl Reader {
         pace::choose(standings, now_ms)
     }
 
-    /// Decodes records of a lane's queue, until the batch is full.
+    /// Decodes records from a partition's queue until the batch is full.
     fn read(&mut self, index: usize, now_ms: i64) {
         let lane = &mut self.lanes[index];
         self.turns += 1;
@@ -282,7 +283,7 @@ impl Reader {
         let end = end.unwrap_or(i64::MAX);
         // Only with a reset policy may librdkafka continue at another offset by itself.
         let may_go_back = self.options.reset.is_some();
-        let mut trouble = None;
+        let mut partition_error = None;
         let is_confirmed = &mut lane.is_confirmed;
         while !self.rows.is_full() && *next < end {
             let Some(record) = queue.pop() else { break };
@@ -291,8 +292,7 @@ impl Reader {
                 None => {
                     (lane.pace.at_end, *is_confirmed) = (false, true);
                     if record.offset() < *next {
-                        // The records before this offset are gone, perhaps because the topic was replaced. The finder
-                        // will find its new id.
+                        // The offset went backwards, perhaps because the topic was replaced. Discovery will find its new id.
                         *topic = None;
                     }
                     let pushed = self.rows.push(&lane.of.topic, lane.of.number, &record);
@@ -312,7 +312,7 @@ impl Reader {
                     (lane.pace.at_end, *is_confirmed) = (true, true);
                 }
                 Some(code) => {
-                    trouble = Some((code, record.offset(), record.reason()));
+                    partition_error = Some((code, record.offset(), record.reason()));
                     break;
                 }
             }
@@ -320,12 +320,12 @@ impl Reader {
         if *next >= end {
             self.close(index);
         }
-        if let Some((code, offset, reason)) = trouble {
-            self.failed = self.trouble(index, code, offset, &reason).err();
+        if let Some((code, offset, reason)) = partition_error {
+            self.failed = self.handle_error(index, code, offset, &reason).err();
         }
     }
 
-    /// The partition is read to its end.
+    /// Closes a partition that was read to its end.
     fn close(&mut self, index: usize) {
         let lane = &mut self.lanes[index];
         lane.queue = None;
@@ -335,17 +335,17 @@ impl Reader {
         if let Some(client) = &self.client
             && let Err(error) = client.incremental_unassign(&list)
         {
-            // The client goes on fetching until its buffer is full, which does no harm.
+            // The client keeps fetching until its buffer is full, which does no harm.
             client.context().warn(&format!("topic {} partition {}: {error}", lane.of.topic, lane.of.number));
         }
     }
 
-    /// Handles an event of a partition. Returns an error if waiting does not help.
-    fn trouble(&mut self, index: usize, code: RDKafkaErrorCode, offset: i64, reason: &str) -> Result<()> {
+    /// Handles an error event of a partition. Fails if waiting does not help.
+    fn handle_error(&mut self, index: usize, code: RDKafkaErrorCode, offset: i64, reason: &str) -> Result<()> {
         use RDKafkaErrorCode as E;
         let lane = &self.lanes[index];
         let what = format!("topic {} partition {}", lane.of.topic, lane.of.number);
-        let client = self.client.as_ref().expect("its queue had something to tell");
+        let client = self.client.as_ref().expect("its queue had an event");
         match code {
             E::AutoOffsetReset | E::OffsetOutOfRange => {
                 let wanted = if offset >= 0 { offset } else { lane.progress.next };
@@ -356,14 +356,14 @@ impl Reader {
                         format!("records before offset {wanted} have been lost and replaced by others ({reason})")
                     }
                     Ok((low, high)) if low == high => {
-                        format!("offset {wanted} is out of range, it is empty and goes on at {high}")
+                        format!("offset {wanted} is out of range, it is empty and continues at {high}")
                     }
                     Ok((low, high)) => format!("offset {wanted} is out of range, it has {low} to {}", high - 1),
                     Err(_) => format!("offset {wanted} is out of range, {reason}"),
                 };
                 Err(Error::invalid(format!(
-                    "{what}: {why}; to go on elsewhere set \
-                     'properties.auto.offset.reset' to 'earliest' or 'latest'"
+                    "{what}: {why}; to continue elsewhere set 'properties.auto.offset.reset' to 'earliest' \
+                     or 'latest'"
                 )))
             }
             E::BadMessage | E::BadCompression | E::InvalidMessage => {
@@ -465,7 +465,7 @@ impl Reader {
                 }
                 Ok(Answer::Failed(error)) => return Err(error),
                 Err(TryRecvError::Disconnected) if !self.found => {
-                    return Err(Error::new(Code::Internal, "nobody looks for partitions"));
+                    return Err(Error::new(Code::Internal, "the partition discovery thread has ended"));
                 }
                 Err(TryRecvError::Empty | TryRecvError::Disconnected) => {}
             }
@@ -492,7 +492,7 @@ impl Reader {
 }
 
 impl Drop for Reader {
-    /// Closes the connections on a thread that may wait for a broker. The task waits for it only for a moment.
+    /// Closes the connections on a separate thread, which may block on a broker. The task waits for it only briefly.
     fn drop(&mut self) {
         self.lanes.clear();
         let Some(client) = self.client.take() else { return };

@@ -1,4 +1,4 @@
-//! The source's promises over librdkafka's own cluster of pretence (transactions and a real broker are in `tests/`).
+//! Tests of the source's guarantees against librdkafka's mock cluster (transactions and a real broker are tested in `tests/`).
 #![expect(clippy::disallowed_methods, reason = "a broker has its own clock; the tests wait for what it sends")]
 
 use super::source::source;
@@ -64,14 +64,14 @@ impl World {
         self.producer.flush(PATIENCE).expect("written");
     }
 
-    /// Values `{"n": …}`.
+    /// Writes records with the values `{"n": …}`.
     fn numbers(&self, topic: &str, partition: i32, numbers: std::ops::Range<i64>) {
         let texts: Vec<String> = numbers.map(|n| format!("{{\"n\": {n}}}")).collect();
         let row = |text| Row { partition, value: Some(text), timestamp: 1000, ..Row::default() };
         self.write(topic, &texts.iter().map(|text| row(text.as_str())).collect::<Vec<_>>());
     }
 
-    /// What the group has committed of partition 0.
+    /// The group's committed offset of partition 0.
     fn committed(&self, topic: &str, group: &str) -> rdkafka::Offset {
         let mut config = ClientConfig::new();
         config.set("bootstrap.servers", self.cluster.bootstrap_servers()).set("group.id", group);
@@ -97,9 +97,9 @@ impl World {
 struct Table {
     options: BTreeMap<String, String>,
     fields: Vec<Field>,
-    /// Behind the fields.
+    /// METADATA columns, after the fields.
     metadata: Vec<(&'static str, Field)>,
-    /// Batches are of one partition each.
+    /// The table has a watermark, so each batch is from one partition.
     watermark: bool,
     obstacles: Obstacles,
 }
@@ -155,7 +155,7 @@ impl Table {
     }
 }
 
-/// Polls until `enough` says so, or the source has ended; what came.
+/// Polls until `enough` returns true or the source has ended. Returns the batches of rows and of errors.
 fn read(
     source: &mut dyn Source,
     mut enough: impl FnMut(&[RecordBatch]) -> bool,
@@ -211,7 +211,7 @@ fn bounded_subtasks_read_each_partition_once_and_more_subtasks_than_partitions_e
 }
 
 #[test]
-fn positions_go_on_at_another_parallelism_with_exactly_the_rows_that_are_left() {
+fn positions_resume_at_another_parallelism_with_exactly_the_remaining_rows() {
     let world = World::new(&[("t", 5)]);
     (0..5).for_each(|p| world.numbers("t", p as i32, p * 10_000..p * 10_000 + 9_000));
     let table = world.table(&[("topic", "t"), ("scan.bounded.mode", "latest-offset")]);
@@ -230,17 +230,17 @@ fn positions_go_on_at_another_parallelism_with_exactly_the_rows_that_are_left() 
 }
 
 #[test]
-fn a_checkpoint_before_the_first_look_keeps_what_was_restored() {
+fn checkpoint_before_the_first_discovery_keeps_the_restored_offsets() {
     let world = World::new(&[("t", 2)]);
     (0..2).for_each(|p| world.numbers("t", p, 0..100));
     let table = world.table(&[("topic", "t"), ("scan.bounded.mode", "latest-offset")]);
     let mut source = table.open(0, 1, &[]).expect("opens");
     read(source.as_mut(), |_| false).expect("reads");
     let blob = source.position().expect("a position");
-    // Restored, and a checkpoint at once.
+    // Restore, and take a checkpoint immediately.
     let early = table.open(0, 1, std::slice::from_ref(&blob)).expect("opens").position().expect("a position");
     assert_eq!(String::from_utf8(early), String::from_utf8(blob));
-    // Fresh, and a checkpoint at once: everything is read.
+    // Start fresh, and take a checkpoint immediately: everything is read after restoring it.
     let early = table.open(0, 1, &[]).expect("opens").position().expect("a position");
     let mut source = table.open(0, 1, &[early]).expect("opens");
     assert_eq!(count(&read(source.as_mut(), |_| false).expect("reads").0), 200);
@@ -273,7 +273,7 @@ fn new_topics_of_a_pattern_are_found_and_read_from_their_beginning() {
 }
 
 #[test]
-fn a_subtask_without_partitions_says_that_nobody_is_to_wait_for_it() {
+fn subtask_without_partitions_reports_idle() {
     let world = World::new(&[("t", 1)]);
     let table = world.table(&[("topic", "t")]);
     let idle = (0..2).filter(|index| {
@@ -292,7 +292,7 @@ fn a_subtask_without_partitions_says_that_nobody_is_to_wait_for_it() {
 }
 
 #[test]
-fn with_kinds_of_rows_a_tombstone_says_which_row_is_gone() {
+fn with_row_kinds_a_tombstone_deletes_its_key() {
     for except in [false, true] {
         let world = World::new(&[("t", 1)]);
         for (id, n) in [(1, Some(10)), (2, Some(20)), (1, None), (3, None), (2, Some(21))] {
@@ -300,7 +300,7 @@ fn with_kinds_of_rows_a_tombstone_says_which_row_is_gone() {
             let value = n.map(|n| format!("{{\"id\":{id},\"n\":{n}}}"));
             world.write("t", &[Row { key: Some(&key), value: value.as_deref(), timestamp: 7, ..Row::default() }]);
         }
-        // Nobody knows what these delete.
+        // Tombstones without a key identify no row to delete.
         world.write("t", &[Row::default(), Row { key: Some("no key"), ..Row::default() }]);
         let mut table = world.table(&[
             ("topic", "t"),
@@ -396,7 +396,7 @@ fn key_value_and_metadata_come_together_and_a_tombstone_is_no_row() {
 }
 
 #[test]
-fn a_bad_record_fails_the_source_with_its_place_after_the_rows_before_it() {
+fn bad_record_fails_the_source_with_its_offset_after_earlier_rows() {
     let world = World::new(&[("t", 1)]);
     world.numbers("t", 0, 0..3);
     world.write("t", &[Row { value: Some("{\"n\": \"x\"}"), timestamp: 1, ..Row::default() }]);
@@ -414,7 +414,7 @@ fn a_bad_record_fails_the_source_with_its_place_after_the_rows_before_it() {
 }
 
 #[test]
-fn offsets_are_told_to_the_group_when_the_checkpoint_completes() {
+fn offsets_are_committed_to_the_group_when_the_checkpoint_completes() {
     let world = World::new(&[("t", 1)]);
     world.numbers("t", 0, 0..50);
     let table = world.table(&[("topic", "t"), ("properties.group.id", "g"), ("scan.bounded.mode", "latest-offset")]);
@@ -477,7 +477,7 @@ fn startup_and_bounds_by_offsets_are_kept_exactly() {
 }
 
 #[test]
-fn what_is_wrong_at_the_start_is_said_in_clear_words() {
+fn startup_errors_are_reported_clearly() {
     let world = World::new(&[("t", 1)]);
     world.numbers("t", 0, 0..5);
     let quick = ("properties.default.api.timeout.ms", "1500");
@@ -518,7 +518,7 @@ fn batches_of_several_partitions_are_each_of_one_when_they_have_watermarks() {
     }
 }
 
-/// A position in which some text is another one.
+/// A copy of a position in which `from` is replaced by `to`.
 fn changed(blob: &[u8], from: &str, to: &str) -> Vec<u8> {
     let text = std::str::from_utf8(blob).expect("it is JSON");
     assert!(text.contains(from), "{text}");
@@ -526,14 +526,14 @@ fn changed(blob: &[u8], from: &str, to: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_topic_that_was_made_again_is_not_read_from_where_the_old_one_was_left() {
+fn recreated_topic_is_not_read_from_the_old_offset() {
     let old = World::new(&[("t", 1)]);
     old.numbers("t", 0, 0..100);
     let bounded = [("topic", "t"), ("scan.bounded.mode", "latest-offset")];
     let mut source = old.table(&bounded).open(0, 1, &[]).expect("opens");
     read(source.as_mut(), |_| false).expect("reads");
     let blob = source.position().expect("a position");
-    // It has the old offsets, too.
+    // The new topic also has records at the old offsets.
     let new = World::new(&[("t", 1)]);
     new.numbers("t", 0, 1000..1300);
     let mut source = new.table(&bounded).open(0, 1, std::slice::from_ref(&blob)).expect("opens");
@@ -542,7 +542,7 @@ fn a_topic_that_was_made_again_is_not_read_from_where_the_old_one_was_left() {
     let reset = [&bounded[..], &[("properties.auto.offset.reset", "earliest")]].concat();
     let mut source = new.table(&reset).open(0, 1, std::slice::from_ref(&blob)).expect("opens");
     assert_eq!(numbers(&read(source.as_mut(), |_| false).expect("reads").0), (1000..1300).collect::<Vec<_>>());
-    // A checkpoint of a build that kept no ids goes on at its offset.
+    // A checkpoint from a build without topic ids resumes at its offset.
     let text = String::from_utf8(blob).expect("it is JSON");
     let id = text.find(",\"topic_id\"").expect("it is kept");
     let without = format!("{}}}]}}", &text[..id]).replace(",\"end\":100", "");
@@ -558,7 +558,7 @@ fn records_that_were_read_and_are_lost_since_are_noticed_after_a_restart() {
     let mut source = table.open(0, 1, &[]).expect("opens");
     read(source.as_mut(), |_| false).expect("reads");
     let blob = source.position().expect("a position");
-    // The next leader writes from offset 10 on; the checkpoint has seen five records more of the first one.
+    // The next leader writes from offset 10 on; the checkpoint has read five more records from the first leader.
     world.cluster.partition_leader("t", 0, Some(1)).expect("elected");
     world.numbers("t", 0, 10..30);
     let blob = changed(&changed(&blob, "\"next\":10", "\"next\":15"), "\"end\":10", "\"end\":30");
@@ -591,7 +591,7 @@ fn in_format_raw_a_record_without_a_value_is_null() {
 }
 
 #[test]
-fn brokers_that_are_away_are_an_obstacle_until_one_answers_although_nothing_is_written() {
+fn unreachable_brokers_are_reported_until_one_answers_without_new_records() {
     let world = World::new(&[("t", 1)]);
     world.numbers("t", 0, 0..1);
     let table = world.table(&[("topic", "t")]);
@@ -608,7 +608,7 @@ fn brokers_that_are_away_are_an_obstacle_until_one_answers_although_nothing_is_w
 }
 
 #[test]
-fn partition_without_a_broker_is_an_obstacle_for_those_who_read_it() {
+fn leaderless_partition_stalls_only_its_readers() {
     for (topics, is_read) in [(("topic", "t;u"), true), (("topic-pattern", "t"), false)] {
         let world = World::new(&[("t", 1), ("u", 1)]);
         world.numbers("t", 0, 0..1);
@@ -620,7 +620,7 @@ fn partition_without_a_broker_is_an_obstacle_for_those_who_read_it() {
         world.cluster.broker_down(1).expect("the mock obeys");
         read(source.as_mut(), |_| told().is_some()).expect("it waits");
         world.cluster.broker_up(1).expect("the mock obeys");
-        let expected = is_read.then_some("Kafka: topic \"u\": the broker of partition 0 is away");
+        let expected = is_read.then_some("Kafka: topic \"u\": the broker of partition 0 is unreachable");
         read(source.as_mut(), |_| told().as_deref() == expected).expect("it goes on");
     }
 }

@@ -58,8 +58,8 @@ pub fn ids(
     let mut pointers: Vec<*const c_char> = names.iter().map(|name| name.as_ptr()).collect();
     let timeout_ms = timeout.as_millis() as i32;
     let mut found = BTreeMap::new();
-    // SAFETY: the client is alive. What is made here is destroyed here, the event after what points into it has been read; an
-    // answer that comes later finds the queue closed, which librdkafka allows.
+    // SAFETY: the client is alive. Every object created here is destroyed here, the event only after the pointers into
+    // it were read. A response that arrives later finds the queue closed, which librdkafka allows.
     unsafe {
         let handle = client.client().native_ptr();
         let queue = sys::rd_kafka_queue_new(handle);
@@ -107,7 +107,7 @@ pub fn ids(
 /// broker whether records were lost that had been read.
 pub fn set_leader_epoch(list: &mut TopicPartitionList, topic: &str, partition: i32, epoch: i32) {
     let Ok(topic) = CString::new(topic) else { return };
-    // SAFETY: the list is borrowed, and the element is one of it.
+    // SAFETY: the list is borrowed, and the element belongs to it.
     unsafe {
         let found = sys::rd_kafka_topic_partition_list_find(list.ptr(), topic.as_ptr(), partition);
         if !found.is_null() {

@@ -1,8 +1,8 @@
-//! From what a server has for each key to columns: JSON documents by the table's format, fields and plain values by
-//! their text.
+//! Decodes a server's response for each key into columns: JSON documents with the table's format, and hash fields and
+//! plain values from their strings.
 //!
-//! A JSON document is an object, which is one row, or where the connector says so an array of objects, which are as
-//! many. It may have line ends between its parts: the decoder takes lines, so they are taken out first.
+//! A JSON document is an object, which is one row, or, if the connector allows it, an array of objects, one row each.
+//! It may contain line breaks, which are removed first because the decoder reads lines.
 
 use super::Raw;
 use crate::error::{Code, Context, Error, Result};
@@ -23,17 +23,17 @@ pub(super) struct Decode {
 }
 
 enum How {
-    /// No column is asked for: there is a row or there is none.
+    /// No column is requested: only whether a row exists matters.
     There,
     Documents {
         decoder: Box<dyn Decoder>,
-        /// An array of objects is so many rows, and an empty document or `null` is none.
+        /// An array of objects yields one row each, and an empty document or `null` yields none.
         several: bool,
     },
     Texts,
 }
 
-/// At the n-th key.
+/// An error, with the index of the key that caused it.
 type Failed = (usize, Error);
 
 impl Decode {
@@ -41,7 +41,7 @@ impl Decode {
         let values = spec.values();
         let several = !matches!(spec.connector, LookupConnector::Redis(_));
         let how = match &spec.format {
-            // The document says how many rows there are, but for Redis.
+            // Except with Redis, the document determines the number of rows, so it is decoded even if no column is requested.
             Some(format) if several || !values.is_empty() => {
                 How::Documents { decoder: decoder(format, &values)?, several }
             }
@@ -51,7 +51,7 @@ impl Decode {
         Ok(Decode { schema: values.to_arrow(), values, how })
     }
 
-    /// The rows of all keys behind each other, and how many each has.
+    /// The concatenated rows of all keys, and the number of rows for each key.
     pub fn rows(&mut self, raw: &[Raw]) -> std::result::Result<(RecordBatch, Vec<u32>), Failed> {
         match &mut self.how {
             How::There => {
@@ -67,7 +67,7 @@ impl Decode {
                     if let Raw::Document(document) = raw
                         && let Err(error) = documents.document(document, *several)
                     {
-                        // The rows before it are of no use to anybody any more.
+                        // Discard the rows decoded so far, which are no longer needed.
                         documents.decoder.take().map_err(|error| (at, error))?;
                         return Err((at, error));
                     }
@@ -113,10 +113,10 @@ impl Decode {
     }
 }
 
-/// One answer's documents on their way to columns.
+/// Collects the decoded documents of one response.
 struct Documents<'a> {
     decoder: &'a mut dyn Decoder,
-    /// Full ones.
+    /// The batches that are already full.
     batches: Vec<RecordBatch>,
     rows: usize,
 }
@@ -173,7 +173,7 @@ impl Documents<'_> {
     }
 }
 
-/// Where the items of a JSON array are. None: it is none. Whether each item is well-formed is the decoder's business.
+/// The byte ranges of the items of a JSON array. None: it is not an array. The decoder checks whether each item is well-formed.
 fn items(array: &[u8]) -> Option<Vec<std::ops::Range<usize>>> {
     let inside = array.strip_prefix(b"[")?.strip_suffix(b"]")?;
     let mut items = Vec::new();
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_that_is_none_is_told_with_its_key() {
+    fn invalid_document_is_reported_with_its_key() {
         for (how, bad, expected) in [
             ("several", "[1, 2]", "JSON object"),
             ("several", "[{\"n\":1]", "array"),
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_read_as_their_columns_say() {
+    fn fields_are_parsed_by_column_type() {
         let mut decode = decode("texts");
         let fields = |n: Option<&str>, name: Option<&str>| {
             Raw::Fields([n, name].map(|text| text.map(|text| text.as_bytes().to_vec())).to_vec())
@@ -296,7 +296,7 @@ mod tests {
         assert_eq!(counts, [1, 0, 1]);
         assert_eq!(rows.column(0).as_primitive::<Int64Type>().iter().collect::<Vec<_>>(), [Some(7), None]);
         let (at, error) = decode.rows(&[Raw::Missing, fields(Some("x"), Some("a"))]).expect_err("no number");
-        assert_eq!((at, error.message.contains("column `n`: expected a whole number")), (1, true), "{error}");
+        assert_eq!((at, error.message.contains("column `n`: expected an integer")), (1, true), "{error}");
         let (at, error) = decode.rows(&[fields(Some("1"), None)]).expect_err("NOT NULL");
         assert_eq!((at, error.message.contains("column `name` is NOT NULL")), (0, true), "{error}");
     }

@@ -1,9 +1,9 @@
-//! Rows from a web service: `GET` with the key in the address. A whole answer (200, 203 and others, see [`http::body_of`]) has
-//! the rows; 404, 410, 204 and 205 have none.
+//! Looks up rows in a web service: `GET` with the key in the URL. A complete response (200, 203 and others, see
+//! [`http::body_of`]) has the rows; 404, 410, 204 and 205 mean no rows.
 //!
-//! 202, 5xx, 408, 425, 429 and a connection that fails are tried again; other answers, redirects and parts among them, fail the
-//! lookup. Keys are asked for one by one, as many at a time as the capacity says, by one thread with a runtime of its
-//! own.
+//! 202, 5xx, 408, 425, 429 and connection failures are retried; other responses, including redirects and partial
+//! content, fail the lookup. There is one request per key, with as many in flight as the capacity allows, on one thread
+//! with its own runtime.
 
 use super::{Answered, Asked, Driver, Held, Raw, Shared, given_up};
 use crate::Place;
@@ -33,13 +33,13 @@ struct Http {
     options: LookupOptions,
     chance: Mutex<SmallRng>,
     response_bytes_max: usize,
-    /// Requests under way, of all batches.
+    /// Limits the requests in flight, across all batches.
     capacity: Semaphore,
     in_flight_max: usize,
     shared: Arc<Shared>,
 }
 
-/// What the thread does, once the options have been found good.
+/// Validates the options, and returns the body of the lookup thread.
 pub(super) fn driver(
     options: &HttpLookup,
     spec: &LookupJoin,
@@ -67,13 +67,13 @@ pub(super) fn driver(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.unavailable(|| format!("cannot start lookups of table `{}`", place.table))?;
     Ok(Box::new(move || {
-        // What is under way when the task has gone ends with the runtime.
+        // Requests still in flight when the task ends are dropped with the runtime.
         runtime.block_on(async move {
             while let Some(asked) = driver.requests.recv().await {
                 let (http, answers) = (http.clone(), driver.answers.clone());
                 tokio::spawn(async move {
                     let raw = http.answer(&asked).await;
-                    // There is room for every answer; one that nobody takes is of a task that has gone.
+                    // The queue has capacity for every response, so sending fails only if the task has ended.
                     let _ = answers.try_send(Answered { asked, raw });
                 });
             }
@@ -81,17 +81,17 @@ pub(super) fn driver(
     }))
 }
 
-/// The address with places for the key columns.
+/// The URL template, with placeholders for the key columns.
 struct Address {
     pieces: Vec<Piece>,
-    /// Key columns that go behind the `?`.
+    /// Key columns that are sent as query parameters.
     query: Vec<(String, usize)>,
     guard: Guard,
 }
 
 enum Piece {
     Text(Revealed),
-    /// The n-th key column; in the path, or behind it.
+    /// The n-th key column, in the path or after it.
     Key {
         key: usize,
         in_path: bool,
@@ -112,7 +112,8 @@ impl Address {
                     Piece::Text(place.secrets.reveal(&Template::parse(&text).invalid(wrong)?)?)
                 }
                 UrlPiece::Column(name) => {
-                    let key = key(&name).ok_or_else(|| Error::invalid(format!("{}: `{name}` is no key", wrong())))?;
+                    let key = key(&name)
+                        .ok_or_else(|| Error::invalid(format!("{}: `{name}` is not a key column", wrong())))?;
                     placed.push(key);
                     Piece::Key { key, in_path }
                 }
@@ -126,7 +127,7 @@ impl Address {
         Ok(address)
     }
 
-    /// None: no path can name this key, so there is no such row.
+    /// The URL for a key. None: the key cannot be a path segment, so there is no such row.
     fn of(&self, key: &[String]) -> std::result::Result<Option<Url>, String> {
         let mut text = String::new();
         for piece in &self.pieces {
@@ -152,9 +153,9 @@ impl Address {
 /// Why an attempt has failed.
 struct Failure {
     error: Error,
-    /// It may be otherwise next time.
+    /// A retry may succeed.
     passes: bool,
-    /// But not before so many milliseconds, as the service says.
+    /// The minimum delay before a retry that the service has requested.
     after_ms: Option<u64>,
 }
 
@@ -164,7 +165,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// Without an answer.
+/// The failure of a request that got no response.
 fn lost(error: Error) -> Failure {
     Error::new(error.code, format!("http: {}", error.message)).into()
 }
@@ -182,7 +183,7 @@ impl Http {
         futures::stream::iter(0..asked.keys.len()).map(one).buffered(self.in_flight_max).try_collect().await
     }
 
-    /// A key without a row is asked for again, as often as the options say.
+    /// Looks up a key, and retries a missing key as often as the options allow.
     async fn fetch(&self, key: &[String]) -> Result<Raw> {
         let url = self.address.of(key).map_err(Error::invalid)?;
         let Some(url) = url else { return Ok(Raw::Missing) };
@@ -195,7 +196,7 @@ impl Http {
         self.answer_of(&url).await
     }
 
-    /// With all attempts, in the time that a key may take.
+    /// Sends the request with all retries, within the timeout for one key.
     async fn answer_of(&self, url: &Url) -> Result<Raw> {
         let attempts = async {
             let mut attempts = Attempts::new(Policy { retries_max: Some(self.options.max_retries) });
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_cannot_change_more_of_the_address_than_its_place() {
+    fn key_cannot_change_the_url_outside_its_placeholder() {
         let of = |url: &str, keys: &[&str], values: &[&str]| {
             let values: Vec<String> = values.iter().map(ToString::to_string).collect();
             address(url, keys).of(&values).expect("an address").map(|url| url.to_string())

@@ -1,9 +1,9 @@
-//! Tables that are looked up by key. The task hands over the keys of a batch and goes on; a thread of each subtask asks
-//! the server, and its answers come back through a queue as raw bytes, which are decoded here, on the task's thread.
+//! Tables that are looked up by key. The task submits the keys of a batch and continues; a thread per subtask queries
+//! the server, and the responses return through a queue as raw bytes, which are decoded here, on the task's thread.
 //!
-//! Bounded are the requests (`REQUESTS_MAX`), the keys that are asked for at a time (`'lookup.async.buffer-capacity'`),
-//! the bytes of one key's answer and those of one request ([`ANSWER_BYTES_MAX`]). A key that cannot be looked up, after
-//! all retries, fails the job: rows without their match would be wrong rows.
+//! There are limits on the open requests (`REQUESTS_MAX`), the keys in flight (`'lookup.async.buffer-capacity'`), and
+//! the response bytes per key and per request ([`ANSWER_BYTES_MAX`]). A key that cannot be looked up after all retries
+//! fails the job, because rows without their match would be wrong.
 
 #![cfg_attr(not(any(feature = "redis", feature = "http")), allow(dead_code, reason = "there is no server to ask"))]
 
@@ -38,16 +38,16 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Of the answers to one request: eight kilobytes for each key of a full batch.
+/// Maximum response bytes for one request: eight kilobytes for each key of a full batch.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// The keys of one request: of each, the text of each key column.
+/// The keys of one lookup request, each as the strings of its key columns.
 pub struct Asked {
     id: u64,
     keys: Vec<Vec<String>>,
 }
 
-/// What the server has for one key.
+/// The server's undecoded value for one key.
 #[derive(Debug, PartialEq)]
 pub enum Raw {
     Missing,
@@ -68,7 +68,7 @@ impl Raw {
     }
 }
 
-/// The bytes of one request's answers so far.
+/// Counts the response bytes of one lookup request so far.
 #[derive(Default)]
 pub struct Held(AtomicUsize);
 
@@ -88,32 +88,32 @@ pub struct Answered {
     raw: Result<Vec<Raw>>,
 }
 
-/// What a thread that asks a server is given.
+/// The lookup thread's end of the request and response queues.
 pub struct Driver {
     requests: mpsc::Receiver<Asked>,
     answers: SyncSender<Answered>,
     shared: Arc<Shared>,
 }
 
-/// Between the task and its thread.
+/// State shared by the task and its lookup thread.
 pub struct Shared {
     table: String,
     /// Names of the key columns, for messages.
     names: Vec<String>,
-    /// The task has gone.
+    /// The task has ended.
     left: AtomicBool,
     server: Reporter,
 }
 
 impl Shared {
-    /// Puts the table and the key before what went wrong.
+    /// Prefixes the error with the table and the key.
     fn failed(&self, key: &[String], error: Error) -> Error {
         let pairs: Vec<String> = self.names.iter().zip(key).map(|(name, text)| format!("{name} = '{text}'")).collect();
         Error::new(error.code, format!("lookup of table `{}`, {}: {}", self.table, pairs.join(", "), error.message))
     }
 }
 
-/// The error of the last attempt, with their number where there were several.
+/// The error of the last attempt, with the number of attempts if there were several.
 #[cfg(any(feature = "redis", feature = "http"))]
 fn given_up(attempts: &Attempts, error: Error) -> Error {
     match attempts.failures {
@@ -122,7 +122,7 @@ fn given_up(attempts: &Attempts, error: Error) -> Error {
     }
 }
 
-/// One subtask's way to the table. `clock`: for the time that a key may take.
+/// Opens the lookup table for one subtask. `clock` measures the timeout of a key.
 pub fn lookup(spec: &LookupJoin, place: &Place, clock: Clock) -> Result<Box<dyn Lookup>> {
     let shared = Arc::new(Shared {
         table: spec.table.clone(),
@@ -131,7 +131,7 @@ pub fn lookup(spec: &LookupJoin, place: &Place, clock: Clock) -> Result<Box<dyn 
         server: place.obstacles.reporter(),
     });
     let (requests, from_task) = mpsc::channel(REQUESTS_MAX);
-    // An answer for each request that may be open: there is always room.
+    // One slot for each request that may be open, so the queue is never full.
     let (answers, from_server) = sync_channel(REQUESTS_MAX);
     let driver = Driver { requests: from_task, answers, shared: shared.clone() };
     let run: Box<dyn FnOnce() + Send> = match &spec.connector {
@@ -166,7 +166,7 @@ pub fn lookup(spec: &LookupJoin, place: &Place, clock: Clock) -> Result<Box<dyn 
 
 /// The task's end of the queues.
 struct Lookups {
-    /// Of the key columns.
+    /// Formats the key columns as strings.
     texts: Texts,
     decode: Decode,
     requests: mpsc::Sender<Asked>,
@@ -176,7 +176,7 @@ struct Lookups {
 
 impl Lookups {
     fn gone(&self) -> Error {
-        Error::new(Code::Internal, format!("the thread for lookups of table `{}` has gone", self.shared.table))
+        Error::new(Code::Internal, format!("the thread for lookups of table `{}` has ended", self.shared.table))
     }
 }
 

@@ -1,10 +1,10 @@
-//! Rows from Redis: `MGET` for strings, `EXISTS` and `HMGET` for hashes (in one MULTI: a key that expires between the two
-//! would be a row of NULLs), many keys in one round trip.
+//! Looks up rows in Redis, many keys in one round trip: `MGET` for strings, and `EXISTS` and `HMGET` for hashes (in one
+//! MULTI, because a key that expired between the two would become a row of NULLs).
 //!
-//! `MGET` says of a key of another type what it says of none. So some of the keys that are not there are asked for their
-//! type: at the first answer without one, and then ever more rarely.
+//! `MGET` returns the same for a key of another type as for a missing key. So the type of some missing keys is checked:
+//! at the first response with a missing key, and then at growing intervals.
 //!
-//! One connection a subtask. A connection that fails is made anew for the next attempt.
+//! Each subtask has one connection. After a failure it reconnects for the next attempt.
 
 use super::rounds::{self, Server};
 use super::{Driver, Raw};
@@ -16,20 +16,20 @@ use ef_proto::connector::lookup::{RedisLookup, RedisLookupMode};
 use ef_proto::plan::LookupJoin;
 use redis::{Connection, ErrorKind, RedisResult};
 
-/// Keys that are asked for their type at a time.
+/// Maximum number of keys in one type check.
 const TYPES_MAX: usize = 100;
 
 struct Redis {
     dialler: Dialler,
     connection: Option<Connection>,
     options: RedisLookup,
-    /// Of a hash.
+    /// The hash fields to read.
     fields: Vec<String>,
-    /// Answers in which keys were missing.
+    /// Number of responses in which keys were missing.
     incomplete: u32,
 }
 
-/// What the thread does, once the options have been found good.
+/// Validates the options, and returns the body of the lookup thread.
 pub(super) fn driver(
     options: &RedisLookup,
     spec: &LookupJoin,
@@ -59,7 +59,7 @@ impl Redis {
         format!("{}{}", self.options.key_prefix, key.join(&self.options.key_separator))
     }
 
-    /// A connection that has failed is not used again.
+    /// Makes one attempt. A connection that has failed is not reused.
     fn attempt(&mut self, names: &[String]) -> std::result::Result<Vec<Raw>, Trouble> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
@@ -84,7 +84,7 @@ impl Redis {
         }
         let types: Vec<String> = match pipe.query(connection) {
             Ok(types) => types,
-            // Who may only read values goes on without.
+            // A user who may only read values continues without the type check.
             Err(error) if matches!(error.kind(), ErrorKind::Server(_) | ErrorKind::Extension) => return Ok(()),
             Err(error) => return Err(self.dialler.sort(&error)),
         };

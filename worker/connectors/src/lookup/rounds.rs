@@ -1,5 +1,5 @@
-//! Lookups in rounds: what waits together is asked for together, up to the capacity, so that while one round trip is under way
-//! the next one fills. A server that is away is asked again, and so are keys without a row, as often as the options say.
+//! Batched lookups: all waiting keys are requested together, up to the capacity, so the next round fills while one is
+//! in flight. An unreachable server is retried, and so are keys without a row, as often as the options allow.
 
 use super::{Answered, Asked, Driver, Held, Raw, Shared, given_up};
 use crate::error::{Code, Error, Result};
@@ -14,12 +14,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Between two looks at whether the task has gone.
+/// Interval for checking whether the task has ended.
 const LOOK_MS: u64 = 50;
 
-/// A server that is asked for many keys at a time.
+/// A server that can look up many keys in one request.
 pub(crate) trait Server: Send + 'static {
-    /// One attempt, in bounded time: what there is for each key, in order. Of a key, the text of each column.
+    /// Makes one attempt, in bounded time, and returns the value for each key, in order. A key is given as the strings
+    /// of its columns.
     fn ask(&mut self, keys: &[&[String]]) -> std::result::Result<Vec<Raw>, Trouble>;
 }
 
@@ -32,7 +33,7 @@ struct Rounds<S> {
     shared: Arc<Shared>,
 }
 
-/// What the thread does that asks the server.
+/// Returns the body of the thread that queries the server.
 pub(crate) fn run(
     server: impl Server,
     spec: &LookupJoin,
@@ -59,7 +60,7 @@ pub(crate) fn run(
                 waiting.push(next);
             }
             for answered in rounds.answer(waiting) {
-                // Nobody takes it: the task has gone.
+                // Sending fails only if the task has ended.
                 if driver.answers.try_send(answered).is_err() {
                     return;
                 }
@@ -91,7 +92,7 @@ impl<S: Server> Rounds<S> {
         waiting.into_iter().map(|asked| Answered { raw: raw(&asked), asked }).collect()
     }
 
-    /// Keys without a row are asked for again, as often as the options say.
+    /// Looks up keys, and retries the missing ones as often as the options allow.
     fn fetch_again(&mut self, keys: &[&[String]], held: &Held) -> Result<Vec<Raw>> {
         let mut found = self.fetch(keys, held)?;
         for _ in 0..self.options.missing_retries {
@@ -106,7 +107,7 @@ impl<S: Server> Rounds<S> {
         Ok(found)
     }
 
-    /// With all attempts.
+    /// Looks up keys, retrying after errors.
     fn fetch(&mut self, keys: &[&[String]], held: &Held) -> Result<Vec<Raw>> {
         let began_ms = (self.clock)();
         let mut attempts = Attempts::new(Policy { retries_max: Some(self.options.max_retries) });
@@ -140,7 +141,7 @@ impl<S: Server> Rounds<S> {
     fn pause(&self, mut ms: u64) -> Result<()> {
         while ms > 0 {
             if self.shared.left.load(Ordering::Relaxed) {
-                return Err(Error::new(Code::Unavailable, "the task has gone"));
+                return Err(Error::new(Code::Unavailable, "the task has ended"));
             }
             let part = ms.min(LOOK_MS);
             std::thread::sleep(Duration::from_millis(part));

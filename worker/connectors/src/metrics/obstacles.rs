@@ -1,5 +1,5 @@
-//! What keeps a subtask from working while its job runs: an unreachable server, a full disk, a full log. The
-//! connector's threads report it, even while the task itself is blocked.
+//! Stall reasons: what blocks a subtask while its job runs, such as an unreachable server, a full disk or a full log.
+//! The connector's threads report them, even while the task itself is blocked.
 
 use crate::secrets::Hidden;
 use crate::sync::lock;
@@ -9,16 +9,15 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// An obstacle that returns within this time counts as having lasted: a server may accept a connection and close it at
-/// once.
+/// A stall that returns within this time counts as uninterrupted: a server may accept a connection and close it at once.
 const GONE_MS: u64 = 1_000;
 
-/// Largest number of characters in a reported text.
+/// Maximum number of characters in a reported message.
 const TEXT_MAX: usize = 300;
 
 type Clock = Arc<dyn Fn() -> i64 + Send + Sync>;
 
-/// The obstacles of one subtask. Clones share them.
+/// The current stall reasons of one subtask. Clones share them.
 #[derive(Clone, Default)]
 pub struct Obstacles(Arc<Shared>);
 
@@ -33,27 +32,27 @@ struct Shared {
 #[derive(Default)]
 struct Known {
     next: u64,
-    /// The reported obstacles, by reporter.
+    /// The reported stall reasons, by reporter.
     met: BTreeMap<u64, Met>,
 }
 
 struct Met {
     obstacle: Obstacle,
-    /// None: the obstacle is still there.
+    /// When the stall ended. None: it still lasts.
     gone_ms: Option<u64>,
 }
 
-/// Reports the state of one server, log or disk. Dropping it clears its obstacle.
+/// Reports when one server, log or disk stalls a subtask. Dropping it clears its stall reason.
 #[derive(Default)]
 pub struct Reporter {
     obstacles: Obstacles,
     number: u64,
-    /// Lets a caller that clears the obstacle with each row avoid the lock.
+    /// Lets a caller that clears the stall reason with each row avoid the lock.
     is_met: AtomicBool,
 }
 
 impl Obstacles {
-    /// `hidden`: secrets that no text may show.
+    /// `hidden`: secrets that no message may show.
     pub fn new(clock: Clock, hidden: Hidden) -> Obstacles {
         Obstacles(Arc::new(Shared { clock: Some(clock), hidden, known: Mutex::default() }))
     }
@@ -68,7 +67,7 @@ impl Obstacles {
         Reporter { obstacles: self.clone(), number: known.next, is_met: AtomicBool::new(false) }
     }
 
-    /// The most severe obstacle, and of equally severe ones the oldest.
+    /// The most severe stall reason, and of equally severe ones the oldest.
     pub fn worst(&self) -> Option<Obstacle> {
         let known = lock(&self.0.known);
         let there = known.met.values().filter(|met| met.gone_ms.is_none()).map(|met| &met.obstacle);
@@ -77,8 +76,8 @@ impl Obstacles {
 }
 
 impl Reporter {
-    /// Reports an obstacle, and may be called repeatedly while it lasts. `what` must be understandable to a user who
-    /// only knows the table. A text that differs only in its numbers does not count as a change.
+    /// Reports a stall reason, and may be called repeatedly while it lasts. `what` must be understandable to a user who
+    /// only knows the table. A message that differs only in its numbers does not count as a change.
     pub fn meets(&self, kind: ObstacleKind, what: impl Into<String>) {
         let (now_ms, what) = (self.obstacles.now_ms(), tidy(&self.obstacles.0.hidden.hide(&what.into())));
         let mut known = lock(&self.obstacles.0.known);
@@ -119,13 +118,13 @@ impl Drop for Reporter {
     }
 }
 
-/// Phrases that libraries put before the cause.
+/// Phrases to remove, which libraries put before the cause.
 const NOISE: [&str; 3] = ["error sending request: ", "client error (Connect): ", "tcp connect error: "];
 
 /// Parentheses to remove: the system's error numbers, and durations from Kafka's client.
 const ASIDES: [&str; 2] = [" (os error ", " (after "];
 
-/// The first line, without these phrases.
+/// The first line of the message, without `NOISE` and `ASIDES`, and truncated.
 fn tidy(what: &str) -> String {
     let mut text = what.lines().next().unwrap_or_default().to_string();
     for noise in NOISE {
@@ -183,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn obstacle_lasts_since_it_was_met_first_and_its_numbers_are_no_news() {
+    fn stall_dates_from_its_first_report_and_ignores_changed_numbers() {
         let (obstacles, now_ms) = obstacles();
         let server = obstacles.reporter();
         assert_eq!(said(&obstacles), None);
@@ -200,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn obstacle_that_is_back_at_once_was_never_gone() {
+    fn stall_that_returns_at_once_is_uninterrupted() {
         let (obstacles, now_ms) = obstacles();
         let server = obstacles.reporter();
         server.meets(Server, "hung up");
@@ -214,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn each_tells_for_itself_and_the_worst_is_told_first() {
+    fn reporters_are_independent_and_the_worst_reason_wins() {
         let (obstacles, now_ms) = obstacles();
         let [one, other, disk] = [(); 3].map(|()| obstacles.reporter());
         one.meets(Server, "one");
@@ -231,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_one_line_for_people() {
+    fn message_is_one_readable_line() {
         for (what, expected) in [
             ("broker b: Connection refused (os error 111)", "broker b: Connection refused"),
             ("a (os error 1): b (os error 2)", "a: b"),

@@ -1,5 +1,5 @@
-//! The rows of a table for people to look at. The task hands over references to its batches, and the heartbeat encodes a few
-//! rows.
+//! Samples the rows of a table for users to inspect. The task hands over references to its batches, and the heartbeat
+//! encodes a few rows.
 //!
 //! A closed tap costs the task one atomic load for each batch.
 
@@ -22,19 +22,19 @@ pub struct Tap {
 
 #[derive(Debug)]
 struct Table {
-    /// Without `_op`.
+    /// The table's columns, without `_op`.
     schema: Schema,
     changelog: bool,
-    /// The limit of rows between two heartbeats.
+    /// Maximum number of sampled rows between two heartbeats.
     rows_max: usize,
     /// Heartbeats until the tap closes. None: it stays open.
     heartbeats: Option<u32>,
-    /// The first rows of the table are never displaced by newer ones: so many are still to come.
+    /// How many of the table's first rows are still wanted. These are never displaced by newer rows.
     first_wanted: usize,
     first: Vec<RecordBatch>,
     newest: VecDeque<RecordBatch>,
     newest_rows: usize,
-    /// All rows since the last heartbeat.
+    /// Number of rows seen since the last heartbeat.
     passed: u64,
 }
 
@@ -77,7 +77,7 @@ impl Tap {
         }
     }
 
-    /// The rows since the last call, in at most so many bytes. None: the operator has no table.
+    /// Takes the rows sampled since the last call, up to `bytes_max` bytes. None: the operator has no table.
     pub fn take(&self, bytes_max: usize) -> Option<Sample> {
         let mut guard = lock(&self.table);
         let table = guard.as_mut()?;
@@ -90,7 +90,7 @@ impl Tap {
             return Some(Sample::default());
         }
         let (batches, mut encoder) = (table.drain(), lines(&table.schema, table.changelog));
-        // The task does not wait for the encoding.
+        // Release the lock, so that the task does not wait for the encoding.
         drop(guard);
         let (mut rows, mut room) = (Vec::new(), bytes_max);
         for row in batches.iter().flat_map(|batch| (0..batch.num_rows()).map(|row| batch.slice(row, 1))) {
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn tap_closes_when_nobody_asks_again() {
+    fn tap_closes_without_further_requests() {
         let tap = Tap::default();
         assert_eq!(tap.take(100), None);
         tap.attach(&schema(), false, false);

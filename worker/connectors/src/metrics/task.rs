@@ -1,6 +1,6 @@
-//! The time of a task: what its thread does with it, and which part a checkpoint took.
+//! Measures a task's time: how long its thread is busy, idle or blocked, and how long each phase of a checkpoint takes.
 //!
-//! The clock is read when the thread begins or ends to wait, and a few times for each checkpoint; never for a batch.
+//! The clock is read when the thread begins or ends a wait, and a few times for each checkpoint; never for a batch.
 
 use super::OperatorMetrics;
 use crate::sync::lock;
@@ -14,11 +14,11 @@ thread_local! {
     static TASK: RefCell<Option<Arc<OperatorMetrics>>> = const { RefCell::new(None) };
 }
 
-/// This thread runs a task until this is dropped.
+/// A guard that marks this thread as running a task until it is dropped.
 #[must_use]
 pub struct Running(Arc<OperatorMetrics>);
 
-/// From now on this thread runs the task that begins with this operator.
+/// Marks this thread as running the task that begins with this operator.
 pub fn runs_task(first: Arc<OperatorMetrics>) -> Running {
     lock(&first.time.0).turn(Some(Counter::Busy), now());
     TASK.set(Some(first.clone()));
@@ -32,7 +32,7 @@ impl Drop for Running {
     }
 }
 
-/// Waits, in which time the task of this thread is idle or blocked. An outer wait says which.
+/// Runs `wait`, and counts its time as idle or blocked for this thread's task. In nested waits the outer one decides which.
 pub fn waits<T>(as_what: Counter, wait: impl FnOnce() -> T) -> T {
     let task = TASK.with_borrow(Clone::clone).filter(|task| task.time.turn_from_busy(as_what));
     let waited = wait();
@@ -40,37 +40,37 @@ pub fn waits<T>(as_what: Counter, wait: impl FnOnce() -> T) -> T {
     waited
 }
 
-/// A part of the time that a checkpoint takes in the task of this thread has ended.
+/// Records the end of a checkpoint phase in this thread's task.
 pub fn checkpoint_passed(epoch: u64, part: Counter) {
     TASK.with_borrow(|task| task.iter().for_each(|task| task.time.checkpoint_passed(epoch, part)));
 }
 
-/// Of the task that an operator is the first of; of others it stays empty.
+/// Time accounting for a task. It is filled in only for the task's first operator, and stays empty for the others.
 #[derive(Debug, Default)]
 pub struct TaskClock(Mutex<Times>);
 
 #[derive(Debug, Default)]
 struct Times {
-    /// What the thread does, and since when. None: it does not run yet.
+    /// The thread's current activity, and since when. None: it does not run yet.
     doing: Option<(Counter, Instant)>,
-    /// In microseconds: most waits are shorter than a millisecond.
+    /// Time per activity, in microseconds, because most waits are shorter than a millisecond.
     spent_us: Counts,
     checkpoint: Option<Checkpoint>,
-    /// The parts of the newest checkpoint whose snapshot is taken.
+    /// The phase durations of the newest checkpoint whose snapshot is taken.
     parts: Counts,
 }
 
 #[derive(Debug)]
 struct Checkpoint {
     epoch: u64,
-    /// The last part that has ended, and when.
+    /// The last phase that has ended, and when.
     passed: Option<Counter>,
     at: Instant,
     parts: Counts,
 }
 
 impl TaskClock {
-    /// False: the thread waits already.
+    /// Switches from busy to a waiting state. False: the thread is already waiting.
     fn turn_from_busy(&self, to: Counter) -> bool {
         let mut times = lock(&self.0);
         let is_busy = times.doing.is_some_and(|(what, _)| what == Counter::Busy);
@@ -80,7 +80,7 @@ impl TaskClock {
         is_busy
     }
 
-    /// The checkpoint was triggered on this worker.
+    /// Records that the checkpoint was triggered on this worker.
     pub fn checkpoint_triggered(&self, epoch: u64) {
         let parts = Counts::from_iter([(Counter::Epoch, epoch)]);
         lock(&self.0).checkpoint = Some(Checkpoint { epoch, passed: None, at: now(), parts });
@@ -90,7 +90,7 @@ impl TaskClock {
         lock(&self.0).passed(epoch, part, now());
     }
 
-    /// In milliseconds, with what the thread does at this moment.
+    /// The times in milliseconds, including the thread's current activity.
     pub fn counts(&self) -> Counts {
         let mut times = lock(&self.0);
         let doing = times.doing.map(|(what, _)| what);
@@ -102,7 +102,7 @@ impl TaskClock {
 }
 
 impl Times {
-    /// None: the thread ends.
+    /// Switches the thread's activity. None: the thread ends.
     fn turn(&mut self, to: Option<Counter>, now: Instant) {
         if let Some((what, since)) = std::mem::replace(&mut self.doing, to.map(|to| (to, now))) {
             self.spent_us[what] += now.saturating_duration_since(since).as_micros() as u64;
@@ -112,9 +112,9 @@ impl Times {
     fn passed(&mut self, epoch: u64, part: Counter, now: Instant) {
         let Some(checkpoint) = self.checkpoint.as_mut().filter(|checkpoint| checkpoint.epoch == epoch) else { return };
         let took_ms = now.saturating_duration_since(checkpoint.at).as_millis() as u64;
-        // Operators of a task upload at the same time: the last one counts.
+        // The operators of a task upload concurrently, so the last upload to finish counts.
         if part != Counter::Upload {
-            // Each input brings the barrier; the first one counts.
+            // The barrier arrives on each input; only the first arrival counts.
             if checkpoint.passed >= Some(part) {
                 return;
             }
@@ -127,7 +127,7 @@ impl Times {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "only people see these times; no rule depends on them")]
+#[expect(clippy::disallowed_methods, reason = "these times are only shown to users; no decision depends on them")]
 fn now() -> Instant {
     Instant::now()
 }
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn checkpoint_is_told_when_its_snapshot_is_taken_and_again_with_its_uploads() {
+    fn checkpoint_is_reported_at_its_snapshot_and_again_after_its_uploads() {
         let (start, mut times) = (now(), Times::default());
         let at = |ms| start + Duration::from_millis(ms);
         let parts = Counts::from_iter([(Counter::Epoch, 7)]);

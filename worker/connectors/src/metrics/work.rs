@@ -1,14 +1,15 @@
-//! The time in an operator that runs in the task of another. It tells which operator of a busy task is the slow one.
+//! Measures the time spent in an operator that is chained into another operator's task, to show which operator of a
+//! busy task is slow.
 //!
-//! A call costs two readings of the clock. A program for a device does not measure it.
+//! A call costs two clock readings. A standalone binary for a device does not measure it.
 
 use ef_proto::features::CLUSTER;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Instant;
 
-/// Twice the nanoseconds of all calls. During a call the lowest bit is set and its start is subtracted: so one atomic load gives
-/// the heartbeat the time of a call that takes seconds. Only the task's thread writes.
+/// Holds twice the nanoseconds of all calls. During a call the lowest bit is set and the start time is subtracted, so
+/// that one atomic load gives the heartbeat the time even of a call that takes seconds. Only the task's thread writes.
 #[derive(Debug, Default)]
 pub struct WorkClock(AtomicI64);
 
@@ -38,7 +39,7 @@ impl WorkClock {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "only people see these times; no rule depends on them")]
+#[expect(clippy::disallowed_methods, reason = "these times are only shown to users; no decision depends on them")]
 fn now_ns() -> i64 {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     START.elapsed().as_nanos() as i64

@@ -1,20 +1,20 @@
-//! How far completed checkpoints have read the log of a slot. A job that is started without a checkpoint (`efctl run --fresh`)
-//! goes on from there: what came before has been processed, and only what came behind it would be lost.
+//! Records how far completed checkpoints have read the log of a slot. A job that is started without a checkpoint
+//! (`efctl run --fresh`) resumes from there: earlier messages have been processed, and only later ones would be lost.
 //!
-//! The file is not synced. One that a power loss has damaged counts as none, and messages are read again.
+//! The file is not synced. If a power loss has damaged it, it is ignored, and messages are read again.
 
 use std::path::Path;
 
 const FILE: &str = "covered";
 
-/// `next`: the first message after the last completed checkpoint. If writing fails, some messages are read again.
+/// Stores `next`, the first message after the last completed checkpoint. If writing fails, some messages are read again.
 pub fn write(directory: &Path, log: u64, next: u64) {
     let new = directory.join("covered.new");
     let _ =
         std::fs::write(&new, format!("{log:016x} {next}\n")).and_then(|()| std::fs::rename(&new, directory.join(FILE)));
 }
 
-/// None: no checkpoint has completed with messages of this log.
+/// The stored position. None: no checkpoint has completed with messages of this log.
 pub fn read(directory: &Path, log: u64) -> Option<u64> {
     let text = std::fs::read_to_string(directory.join(FILE)).ok()?;
     let (of, next) = text.strip_suffix('\n')?.split_once(' ')?;

@@ -1,19 +1,19 @@
-//! Which messages have been seen: `'mqtt.dedup.key'`. Pure, and a function of the log's records alone, so that a
-//! replay decides as the first reading did.
+//! Deduplication of messages by `'mqtt.dedup.key'`. No I/O, and a function of the log's records alone, so that a replay
+//! makes the same decisions as the first read.
 //!
-//! What can come twice. (1) The broker sends again what it has no acknowledgement for: after a crash between fsync and
-//! acknowledgement, after a cut. It has no more than the receive maximum of those (5; 65535 packet ids for 3.1.1), and
-//! sends them before what is new, so the last `2 × receive maximum` distinct keys are enough, however long the outage was;
-//! they are kept whatever the window and the budget say. (2) A broker that was killed also sends again what was
-//! acknowledged since it last wrote its store, and that can be any number. (3) A device sends again what it got no
-//! acknowledgement for, at any time. For these two there is the window. Keys leave it by age, or when the budget is used up,
-//! which is counted. A key that comes again is young again. The log has the last word: what it cannot hold is forgotten,
-//! and counted too ([`Dedup::forget_before`]).
+//! Duplicates have three causes. (1) The broker resends unacknowledged messages, after a crash between fsync and
+//! acknowledgement or after a lost connection. It has at most the receive maximum of those (MQTT 5; 65535 packet ids
+//! for 3.1.1), and sends them before new ones, so the last `2 × receive maximum` distinct keys are enough, however long
+//! the outage was; they are retained regardless of the window and the memory budget. (2) A broker that was killed also
+//! resends what was acknowledged since it last wrote its store, which can be any number. (3) A device resends
+//! unacknowledged messages at any time. The window covers these two cases. Keys expire from it by age, or are evicted
+//! when the budget is used up, which is counted. A repeated key resets its age. The log is the final limit: keys of
+//! records that it can no longer hold are forgotten, and counted too ([`Dedup::forget_before`]).
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 
-/// Memory of an entry, in both containers.
+/// Memory used by one entry, in both containers together.
 const ENTRY_BYTES: u64 = 96;
 
 pub struct Dedup {
@@ -21,13 +21,13 @@ pub struct Dedup {
     hashers: [RandomState; 2],
     /// The number of the last record with each key.
     seen: HashMap<u128, u64>,
-    /// Entries in order of numbers. Entries that are no longer the key's last are skipped.
+    /// Entries in order of record numbers. An entry that is no longer its key's last one is skipped.
     order: VecDeque<(u64, i64, u128)>,
-    /// Number of keys that are always kept.
+    /// Minimum number of keys that are retained.
     least: usize,
     most: usize,
     window_ms: i64,
-    /// Keys that were dropped before their time, for lack of memory.
+    /// Number of keys that were evicted before they expired, for lack of memory.
     evicted: u64,
 }
 
@@ -40,7 +40,7 @@ impl Dedup {
         Dedup { hashers, seen: HashMap::new(), order: VecDeque::new(), least, most, window_ms, evicted: 0 }
     }
 
-    /// Whether the record's key is new. To be called in the order of record numbers.
+    /// Whether the record's key is new. Must be called in the order of record numbers.
     pub fn is_new(&mut self, key: &[u8], number: u64, received_ms: i64) -> bool {
         let [high, low] = [0, 1].map(|which| u128::from(self.hashers[which].hash_one(key)));
         let key = high << 64 | low;
@@ -68,7 +68,7 @@ impl Dedup {
         }
     }
 
-    /// Forgets records below this one: the log has deleted them, so a replay will not have them.
+    /// Forgets the records before `first`: the log has deleted them, so a replay will not have them.
     pub fn forget_before(&mut self, first: u64) {
         while let Some((number, _, key)) = self.order.front().copied().filter(|(number, ..)| *number < first) {
             if self.seen.get(&key) == Some(&number) {
@@ -109,7 +109,7 @@ mod tests {
     fn partial_redeliveries_push_no_outstanding_key_out() {
         let mut dedup = Dedup::new(10, 0, 0);
         (0..10u64).for_each(|key| assert!(dedup.is_new(&key.to_le_bytes(), key, 0)));
-        // Nine of ten come again a hundred times, and the connection is lost each time.
+        // Nine of ten messages are redelivered a hundred times, and the connection is lost each time.
         for number in 10..910u64 {
             assert!(!dedup.is_new(&(number % 9).to_le_bytes(), number, number as i64));
         }

@@ -1,35 +1,35 @@
-//! How long a source's connection lets messages gather in its socket before it reads again. Pure.
+//! Decides how long a source's connection lets messages accumulate in its socket before it reads again. No I/O.
 //!
-//! A round (wake-up, read, sync, acknowledgements) costs as much processor time as a few hundred messages. So the pause
-//! after a round grows while rounds follow each other closely. A message after a silence waits for nothing.
+//! A round (wake-up, read, sync, acknowledgements) costs as much CPU time as a few hundred messages. So the pause after
+//! a round grows while rounds follow each other closely. A message that arrives after a silence is not delayed.
 //!
-//! A pause must not hold back the broker, which sends only so much without acknowledgements and does not say how much
-//! (Mosquitto 20 messages with MQTT 3.1.1, EMQX 32). The sign of that limit is a round that ends at the highest number of
-//! unacknowledged messages, or of bytes, that the connection has seen: it halves the pause.
+//! A pause must not throttle the broker, which sends only a limited amount without acknowledgements and does not
+//! announce that limit (Mosquitto 20 messages with MQTT 3.1.1, EMQX 32). The limit shows as a round that ends at the
+//! highest number of unacknowledged messages, or bytes, that the connection has seen. Such a round halves the pause.
 
 use std::time::Duration;
 
 const STEP: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// A broker has a wide window when it has had this many messages under way. Until then pauses are half as long: with a narrow
-/// one, a burst waits in the broker's short queue until they have shrunk.
+/// A broker has a wide window once it has had this many messages in flight. Until then pauses are half as long: with a
+/// narrow window, a burst waits in the broker's short queue until the pauses have shrunk.
 const WIDE: usize = 128;
 
-/// A wait for messages of this length is a silence.
+/// A wait for messages of this length counts as a silence.
 const SILENCE: Duration = Duration::from_millis(5);
 
-/// Time without pauses after even the shortest one has met the broker's limit.
+/// How long pauses are suspended after even the shortest pause has hit the broker's limit.
 const RESPITE: Duration = Duration::from_millis(250);
 
 /// A round of this size is cheap enough, and fits into the smallest usual TCP window.
 const ENOUGH_BYTES: usize = 48 << 10;
 
-/// A broker with a longer round trip may be at its limit unnoticed, because part of its messages are on the wire. It gets
-/// pauses only when it has shown a wide window.
+/// A broker with a longer round trip may be at its limit unnoticed, because some of its messages are on the wire.
+/// Pauses are used with it only after it has shown a wide window.
 const NEAR: Duration = Duration::from_millis(2);
 
-/// The messages that share one sync.
+/// Statistics of one read round: the messages that share one sync.
 #[derive(Clone, Copy, Debug)]
 pub struct Round {
     /// Time since the connection was made.
@@ -41,7 +41,7 @@ pub struct Round {
     pub bytes: usize,
 }
 
-/// The state of one connection.
+/// Adapts the pause between the reads of one MQTT connection.
 #[derive(Debug, Default)]
 pub struct Gather {
     is_far: bool,
@@ -93,17 +93,17 @@ mod tests {
     const SYNC_US: u64 = 400;
     const RUN_US: u64 = 10_000_000;
 
-    /// What ten seconds with a broker come to.
+    /// The result of simulating ten seconds with a broker.
     #[derive(Debug, Default)]
     struct Outcome {
         rounds: u64,
         received: u64,
-        /// Most messages that have waited at the broker.
+        /// Peak number of messages that waited at the broker.
         queued: u64,
         longest_pause: Duration,
     }
 
-    /// A broker that gets `rate` messages a second, and has at most `window` under way. Wake-ups are a little late.
+    /// Simulates a broker that gets `rate` messages a second, and has at most `window` in flight. Wake-ups are slightly late.
     fn run(mut gather: Gather, rate: u64, window: u64) -> Outcome {
         let (mut outcome, mut ready_us) = (Outcome::default(), 0);
         while ready_us < RUN_US {

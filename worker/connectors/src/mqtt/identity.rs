@@ -1,21 +1,21 @@
-//! The client id under which a sink connects. Pure.
+//! Chooses the client id under which a sink connects. No I/O.
 //!
 //! A table may be read and written, by one job or by two, and the source keeps its session under the table's
 //! `'client.id'`. A second client with that id ends the source's connection, and with Clean Start discards the messages
-//! that wait for it. So a sink first asks for the session under that id, and steps aside to `<id>-out` if there is one, or
-//! if another client takes it over later. Some brokers accept one id for each device: where `<id>-out` is refused, or fails
-//! again and again while the table's id is accepted, the sink takes that after all.
+//! that wait for it. So a sink first checks for a session under that id, and switches to `<id>-out` if there is one, or
+//! if another client takes the id over later. Some brokers accept only one id for each device: if `<id>-out` is
+//! refused, or fails repeatedly while the table's id is accepted, the sink falls back to the table's id.
 
 /// Number of failed connections under `<id>-out` after which the table's id is used, if that was accepted each time.
 const FAILURES_MAX: u8 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The table's id, leaving an existing session as it is.
+    /// Connect with the table's id, without discarding an existing session.
     Asks,
-    /// `<id>-out`.
+    /// Connect with `<id>-out`.
     Aside,
-    /// The table's id, because no other is accepted; or an id that only this sink uses.
+    /// Connect with the table's id, because no other is accepted; or with an id that only this sink uses.
     Insists,
 }
 
@@ -46,7 +46,7 @@ impl Identity {
         !self.known && self.stage != Stage::Asks
     }
 
-    /// The sink is connected. False: the session belongs to another client, and is left as it is.
+    /// Records a successful connection. False: the session belongs to another client, and is left as it is.
     pub fn connected(&mut self, session_present: bool) -> bool {
         if session_present && !self.known && self.stage == Stage::Asks {
             self.stage = Stage::Aside;
@@ -56,18 +56,18 @@ impl Identity {
         true
     }
 
-    /// Another client has connected with this id, or the session has messages for it.
+    /// Records that another client has connected with this id, or that the session has messages for another client.
     pub fn contested(&mut self) {
         if self.stage == Stage::Asks {
             (self.stage, self.known) = (Stage::Aside, false);
         }
     }
 
-    /// The connection has failed. `refused`: the broker does not accept it.
+    /// Records a failed connection. `refused`: the broker has rejected it.
     pub fn failed(&mut self, refused: bool) {
         if self.stage == Stage::Aside && !self.known {
             self.failures += 1;
-            // If the broker was unreachable, the next connection asks for the session again.
+            // If the broker was unreachable, the next connection checks for the session again.
             self.stage = if refused || self.failures >= FAILURES_MAX { Stage::Insists } else { Stage::Asks };
         }
     }
@@ -104,7 +104,7 @@ mod tests {
         identity.failed(true);
         assert_eq!((identity.client_id().as_str(), identity.clean_start()), ("thing-7", true));
         assert!(identity.connected(true));
-        // One that hangs up without a word.
+        // A broker that closes the connection without a response.
         let mut identity = Identity::new("thing-7".into(), true);
         for _ in 0..FAILURES_MAX {
             assert_eq!((identity.client_id().as_str(), identity.clean_start()), ("thing-7", false));
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn broker_that_is_away_does_not_cost_a_source_its_session() {
+    fn unreachable_broker_does_not_cost_a_source_its_session() {
         let mut identity = Identity::new("gateway".into(), true);
         assert!(!identity.connected(true));
         (0..100).for_each(|_| identity.failed(false));
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn generated_id_is_nobody_elses() {
+    fn generated_id_is_never_shared() {
         let mut identity = Identity::new("edgeflow-j-1-0".into(), false);
         assert!(identity.clean_start() && identity.connected(true) && !identity.clean_start());
         identity.contested();

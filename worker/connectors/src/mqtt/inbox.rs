@@ -1,21 +1,25 @@
-//! What we owe the broker: which packet ids wait for their acknowledgement, and which of QoS 2 it has not released yet.
-//! Pure.
+//! Tracks the acknowledgements owed to the broker: which packet ids wait for theirs, and which QoS 2 ids the broker has
+//! not released yet. No I/O.
 //!
-//! Rules. An acknowledgement goes out when its record is durable, in the order of receipt, and only on the connection
-//! that brought the message: after a reconnect the broker sends again what it has no acknowledgement for, and what
-//! is owed from before is forgotten. (Of a session that the broker has lost, the same id may be another message.)
-//! A QoS 2 message with an id that is not released yet, and with the topic and payload that came with it, is the one that
-//! we have: it is acknowledged again and not recorded. DUP says nothing of that: a broker that was killed sends the message
-//! again from its store without it. Another message under such an id is new, which happens when the store was older than
-//! what we know. So that this holds across a crash, the release is recorded too, and durable before it is answered.
-//! When the broker has lost the session, its ids mean nothing any more: that is recorded, and no message is asked for
-//! before the record is durable ([`Inbox::hold`]), or a crash would bring the old ids back beside new messages.
+//! An acknowledgement is sent when its record is durable, in the order of receipt, and only on the connection that
+//! delivered the message: after a reconnect the broker resends unacknowledged messages, and pending acknowledgements
+//! are discarded. (If the broker has lost the session, the same id may denote another message.)
+//!
+//! A QoS 2 message with an unreleased id, and with the same topic and payload as before, is a duplicate: it is
+//! acknowledged again and not recorded. The DUP flag is not reliable here, because a broker that was killed resends the
+//! message from its store without it. A different message under such an id is new, which happens when the broker's
+//! store was older than this client's state. So that this holds across a crash, the release is recorded too, and is
+//! durable before it is answered.
+//!
+//! When the broker has lost the session, its ids become meaningless. That is recorded, and the client does not
+//! subscribe before the record is durable ([`Inbox::hold`]); otherwise a crash would restore the old ids beside new
+//! messages.
 
 use super::log::record::Outstanding;
 use super::packet::Ack;
 use std::collections::VecDeque;
 
-/// More outstanding acknowledgements than this are an error of the broker: there are 65535 packet ids.
+/// More outstanding acknowledgements than this indicate a broker error: there are only 65535 packet ids.
 const OWED_MAX: usize = 200_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +34,7 @@ pub enum Event {
     Disconnected,
     /// All records below this number are durable.
     Durable(u64),
-    /// The log has lost the records from this number on. The released ids are those at that point.
+    /// The log has lost the records from `next` on. `outstanding`: the unreleased ids at that point.
     Rewound {
         next: u64,
         outstanding: Outstanding,
@@ -86,8 +90,8 @@ impl Inbox {
         self.unsettled.is_some()
     }
 
-    /// A message has arrived. Separate from `step` for speed, because every message takes this way. `fingerprint`: of
-    /// a QoS 2 message. `dup` decides if the fingerprint of the earlier message is not known.
+    /// Handles an incoming message. Separate from `step` for speed, because this is the hot path. `fingerprint`
+    /// identifies the content of a QoS 2 message. `dup` decides if the fingerprint of the earlier message is not known.
     #[inline]
     pub fn publish(&mut self, qos: u8, pkid: u16, dup: bool, fingerprint: u32) -> Action {
         if self.owed.len() >= OWED_MAX {
@@ -103,8 +107,8 @@ impl Inbox {
         Action::Record
     }
 
-    /// Queues the acknowledgement of a message. Called alone for a copy, which is dropped: the broker may send a message
-    /// once for each matching filter.
+    /// Queues the acknowledgement of a message. Called without `publish` for a copy that is dropped: the broker may
+    /// send a message once for each matching filter.
     #[inline]
     pub fn owe(&mut self, qos: u8, pkid: u16) {
         match qos {
@@ -214,7 +218,7 @@ mod tests {
         assert!(inbox.hold(), "a crash now would bring 7 back");
         inbox.step(Event::Rewound { next: 5, outstanding: known });
         inbox.step(Event::Disconnected);
-        // The broker has kept the session that it made a moment ago.
+        // The broker has kept the session that it created a moment ago.
         assert_eq!(inbox.step(Event::Connected { session: true }), [Action::RecordSessionLost]);
         inbox.step(Event::Durable(5));
         assert!(inbox.hold());
@@ -224,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn message_under_an_id_that_is_not_released_is_known_by_its_content_and_not_by_dup() {
+    fn duplicate_under_an_unreleased_id_is_detected_by_content_not_dup() {
         for dup in [true, false] {
             let mut inbox = Inbox::new(0, Outstanding::from([(7, 77)]));
             inbox.step(Event::Connected { session: true });
@@ -251,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_tail_of_the_log_is_owed_to_nobody() {
+    fn lost_tail_of_the_log_is_not_acknowledged() {
         let mut inbox = Inbox::new(0, Outstanding::new());
         inbox.publish(2, 7, false, 77);
         inbox.step(Event::Rewound { next: 0, outstanding: Outstanding::new() });

@@ -1,9 +1,9 @@
-//! One slot: a client id with its session at the broker, its connection's thread and its log's.
+//! Receives the messages of one slot: a client id with its session at the broker, a connection thread and a log thread.
 //!
-//! The connection's thread parses packets where they lie, appends them to the chunk that fills, hands a chunk over as
-//! soon as the writer is idle (so what arrives during one fsync shares the next), and sends the acknowledgements that a
-//! sync has set free. It stops reading when chunk and writer are full: TCP holds the broker back. It dials for ever.
-//! While messages come fast, it pauses after each chunk ([`rest`]).
+//! The connection thread parses packets in place, appends them to the open chunk, hands the chunk over as soon as the
+//! writer is idle (so messages that arrive during one fsync share the next), and sends the acknowledgements that a sync
+//! has made safe. It stops reading when chunk and writer are full, so TCP applies back-pressure to the broker. It
+//! reconnects indefinitely. While messages arrive fast, it pauses after each chunk ([`rest`]).
 
 mod receive;
 mod rest;
@@ -43,7 +43,7 @@ const CHUNK_BYTES: usize = 128 << 10;
 /// A connection that lasted this long counts as successful.
 const GOOD_MS: i64 = 10_000;
 
-/// Bytes kept of a message that is too long.
+/// Number of bytes retained of a message that is too long.
 const CUT_BYTES: usize = 4_096;
 
 const SUBSCRIBE_ID: u16 = 1;
@@ -51,24 +51,24 @@ const UNSUBSCRIBE_ID: u16 = 2;
 /// Packet id of the first filter, if each filter has its own SUBSCRIBE.
 const FILTER_ID: u16 = 3;
 
-/// How long a connection that ends waits for the log, and then for the broker to close it.
+/// How long a closing connection waits for the log, and then for the broker to close it.
 const LEAVE: Duration = Duration::from_millis(500);
 const GOODBYE: Duration = Duration::from_millis(500);
 
 pub type SharedClock = Arc<Mutex<Clock>>;
 
-/// What the connection subscribes to.
+/// The topic filters and QoS that a connection subscribes to.
 #[derive(Clone, Debug)]
 pub struct Subscription {
     /// With the prefix `$share/…` if the subtasks share the messages.
     pub filters: Vec<String>,
-    /// Filters of an earlier version of the job that the session still has. They stay until a checkpoint has
-    /// completed, because the job may be restored to that version.
+    /// Filters of an earlier revision of the job that the session still has. They stay until a checkpoint has
+    /// completed, because the job may be restored to that revision.
     pub old_filters: Vec<String>,
-    /// The filters that the earlier version did not have.
+    /// The filters that the earlier revision did not have.
     pub new_filters: Vec<String>,
     pub qos: u8,
-    /// The table, if several of its filters can match the same topic.
+    /// The table's options, if several of its filters can match the same topic.
     pub overlapping: Option<Arc<MqttSource>>,
 }
 
@@ -91,8 +91,8 @@ pub struct Ingest {
 }
 
 impl Ingest {
-    /// `log`: the ingest log with the free space of its disk, if messages are acknowledged by it. Otherwise records
-    /// are numbered from `next` on, and `outstanding` has the QoS 2 packet ids of the checkpoint.
+    /// `log`: the ingest log and its disk budget, if messages are acknowledged once they are in the log. Otherwise
+    /// records are numbered from `next` on, and `outstanding` has the QoS 2 packet ids of the checkpoint.
     pub fn start(
         name: &str,
         dialler: Dialler,
@@ -152,11 +152,11 @@ impl Ingest {
         Ok(ingest)
     }
 
-    /// Records below this number can be deleted.
+    /// Allows the records before `floor` to be deleted.
     pub fn trim(&self, floor: u64) {
         self.shared.raise_floor(floor);
         if let Some(work) = &self.work {
-            // If the queue is full, its next work reads the new floor anyway.
+            // If the queue is full, the writer reads the new floor with its next item anyway.
             let _ = work.try_send(Work::Trim);
         }
     }
@@ -164,7 +164,7 @@ impl Ingest {
 
 impl Drop for Ingest {
     fn drop(&mut self) {
-        // Keeps an earlier request to forget the session.
+        // Preserve an earlier request to delete the session.
         self.shared.stop(self.shared.forgotten.get());
         self.work = None;
         for thread in self.threads.drain(..).rev() {
@@ -180,16 +180,16 @@ struct Connection {
     subscription: Subscription,
     shared: Arc<Shared>,
     acks: Acks,
-    /// None: there is no log.
+    /// The queue to the log writer. None: there is no log.
     work: Option<SyncSender<Work>>,
     reports: Receiver<Report>,
-    /// The writer has a chunk.
+    /// The writer is busy with a chunk.
     writing: bool,
     /// All records below this number are durable.
     durable: u64,
     inbox: Inbox,
     chunk: Chunk,
-    /// Capacity of the next chunk, by the size of the last.
+    /// Capacity of the next chunk, based on the size of the last.
     capacity: usize,
     /// Number of QoS 0 messages in the open chunk, and in the writer's.
     qos0: u64,
@@ -201,7 +201,7 @@ struct Connection {
     filter_ids: Vec<u32>,
     /// Number of filters that the broker has accepted on this connection.
     answered: usize,
-    /// For how many seconds the broker keeps the session, if that was logged.
+    /// The broker's session expiry in seconds, once it was logged.
     told_expiry: Option<u32>,
     /// The broker has accepted the client and its filters at least once.
     welcome: bool,
@@ -215,7 +215,7 @@ impl Connection {
     }
 
     async fn run(mut self) {
-        // The seed is not the job's name, because the devices of a fleet run jobs with the same name.
+        // Seed randomly rather than by job name, because the devices of a fleet run jobs with the same name.
         let mut chance = SmallRng::seed_from_u64(RandomState::new().hash_one(0));
         let (mut attempt, mut failures) = (0, 0u32);
         while !self.shared.stopped.get() {
@@ -280,12 +280,13 @@ impl Connection {
         self.skip = 0;
         let mut subscribe = self.greet(&link.ack);
         let mut leave_by = None;
-        // Messages that wait for a checkpoint or for a release use up the broker's window in ways that a round does not show.
+        // No pauses for messages that wait for a checkpoint or a release: they use up the broker's window in ways that
+        // a round does not reveal.
         let mut rest = Rest::new(link.round_trip, self.acks != Acks::Checkpoint && self.subscription.qos < 2);
         loop {
             let before = self.inbox.next();
             self.parse(&mut link.input)?;
-            // A round takes all that has arrived: TLS and the read buffer return it in pieces.
+            // Read everything that has arrived in one round: TLS and the read buffer return it in pieces.
             while self.is_open() && !rest.is_on() && link.read_ready().await.map_err(|why| self.lost(&why))? {
                 self.parse(&mut link.input)?;
             }
@@ -295,7 +296,7 @@ impl Connection {
             } else if self.inbox.next() > before {
                 rest.after_read();
             }
-            // Also needed without a new record: an acknowledgement that was lost is sent again.
+            // Also needed without a new record, to resend an acknowledgement that was lost.
             self.acknowledge(self.safe(), &mut link.out);
             if !self.inbox.hold() {
                 link.out.extend(subscribe.take().into_iter().flatten());
@@ -319,7 +320,7 @@ impl Connection {
             let open = self.is_open() && !rest.is_on();
             let wake = self.shared.clone();
             tokio::select! {
-                // The last timer is not even set when the acknowledgements leave at once.
+                // Biased, so that the last timer is not even set when the acknowledgements are sent at once.
                 biased;
                 () = wake.wake.notified() => {}
                 () = at(leave_by) => {}
@@ -337,7 +338,7 @@ impl Connection {
         Trouble::Passing(format!("{}: {why}", self.place()))
     }
 
-    /// All records below this number may be acknowledged.
+    /// The position before which all records may be acknowledged.
     fn safe(&self) -> u64 {
         match self.acks {
             Acks::Log => self.durable,
@@ -375,7 +376,7 @@ impl Connection {
         }
         let end = self.chunk.end();
         let full = std::mem::replace(&mut self.chunk, Chunk::new(end, 0));
-        // Space for a similar amount; the capacity shrinks again after a burst.
+        // Reserve a similar amount; the capacity shrinks again after a burst.
         let like_it = (full.len() + full.len() / 4).next_multiple_of(4 << 10).min(CHUNK_BYTES + (16 << 10));
         self.capacity = like_it.max(self.capacity / 2);
         let first = full.first();
@@ -387,7 +388,7 @@ impl Connection {
                     self.writing = true;
                     self.writing_qos0 = std::mem::take(&mut self.qos0);
                 }
-                // Only requests to trim can be in the queue, and they are done soon.
+                // The queue can only be full of trim requests, which finish soon.
                 Err(TrySendError::Full(Work::Chunk(sealed, _))) => self.chunk = Chunk::unseal(sealed),
                 Err(_) => self.shared.fail(Error::new(Code::Internal, "the thread of the ingest log has ended")),
             },
@@ -412,7 +413,7 @@ impl Connection {
                 Ok(())
             }
             Report::Lost { next, outstanding } => {
-                // The broker repeats messages without an acknowledgement, but not those of QoS 0.
+                // The broker resends unacknowledged messages, but not those of QoS 0.
                 let lost = std::mem::take(&mut self.qos0) + std::mem::take(&mut self.writing_qos0);
                 if lost > 0 {
                     tracing::error!(

@@ -1,4 +1,4 @@
-//! A connection to a broker after TCP, TLS and CONNECT. It moves bytes and sends pings; the caller
+//! An established connection to a broker, after TCP, TLS and CONNECT. It transfers bytes and sends pings; the caller
 //! parses and writes all other packets.
 
 use super::packet::{self, ConnAck, Connect, Frame, PACKET_BYTES, Packet};
@@ -35,13 +35,13 @@ pub struct Link {
     pub writing: WriteHalf<Box<dyn Stream>>,
     /// Bytes that arrived after the CONNACK.
     pub input: BytesMut,
-    /// Packets for the broker, of which the first `sent` bytes are written.
+    /// Outgoing packets, of which the first `sent` bytes are written.
     pub out: Vec<u8>,
     sent: usize,
     /// TLS may still hold written bytes.
     unflushed: bool,
     pub ack: ConnAck,
-    /// An upper bound for the time to the broker and back.
+    /// An upper bound for the round-trip time to the broker.
     pub round_trip: Duration,
     keep_alive: Duration,
     heard: Instant,
@@ -53,12 +53,12 @@ impl Link {
         &self.out[self.sent..]
     }
 
-    /// Whether all packets have left.
+    /// Whether all packets were sent.
     pub fn is_sent(&self) -> bool {
         self.unsent().is_empty() && !self.unflushed
     }
 
-    /// Reads without waiting. False: there are no bytes now; the end of the connection is left to [`Self::exchange`].
+    /// Reads without waiting. False: no bytes are available now; [`Self::exchange`] detects a closed connection.
     pub async fn read_ready(&mut self) -> std::result::Result<bool, String> {
         let bytes = tokio::select! {
             biased;
@@ -73,7 +73,7 @@ impl Link {
         Ok(bytes > 0)
     }
 
-    /// Reads, writes or adds a ping, whichever is possible first. It may be cancelled. Err: why the connection is lost.
+    /// Reads, writes or queues a ping, whichever is possible first. Cancel-safe. Err: why the connection was lost.
     pub async fn exchange(&mut self, reads: bool) -> std::result::Result<(), String> {
         if self.sent == self.out.len() {
             self.out.clear();
@@ -106,10 +106,10 @@ impl Link {
     }
 }
 
-/// Why a connection failed.
+/// Why an MQTT connection failed, and whether a retry can succeed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// The error may end by itself.
+    /// A temporary error.
     Passing(String),
     /// The user has to change something: credentials, certificates or permissions.
     Lasting(String),
@@ -129,7 +129,7 @@ impl From<packet::Malformed> for Trouble {
     }
 }
 
-/// Returns at this time; never if there is none.
+/// Sleeps until this time; forever if there is none.
 pub async fn at(instant: Option<Instant>) {
     match instant {
         Some(instant) => tokio::time::sleep_until(instant).await,
@@ -140,18 +140,18 @@ pub async fn at(instant: Option<Instant>) {
 /// Reads the available bytes.
 pub async fn read_some(reading: &mut (impl AsyncReadExt + Unpin), input: &mut BytesMut) -> io::Result<usize> {
     if input.capacity() - input.len() < READ_BYTES / 4 {
-        // Less than the whole buffer, so that the rest of a packet is moved to its front and nothing is allocated.
+        // Reserve less than the whole buffer, so that a partial packet is moved to the front and nothing is allocated.
         input.reserve(READ_BYTES / 2);
     }
     reading.read_buf(input).await
 }
 
-/// Writes, and returns the number of bytes. Without bytes, flushes what TLS has buffered.
+/// Writes, and returns the number of bytes written. If `bytes` is empty, flushes what TLS has buffered.
 async fn write_some(writing: &mut (impl AsyncWriteExt + Unpin), bytes: &[u8]) -> io::Result<usize> {
     if bytes.is_empty() { writing.flush().await.map(|()| 0) } else { writing.write(bytes).await }
 }
 
-/// Everything that a connection needs. Secrets are given by name, so that the next connection uses changed ones.
+/// Opens connections to an MQTT broker. Secrets are resolved for each connection, so that it uses rotated ones.
 #[derive(Clone, Debug)]
 pub struct Dialler {
     pub connection: MqttConnection,
@@ -160,7 +160,7 @@ pub struct Dialler {
 }
 
 impl Dialler {
-    /// A message for the user, who only knows the table.
+    /// Describes a connection error for the user, who only knows the table.
     pub fn tell(&self, attempt: usize, trouble: &Trouble) -> String {
         let (MqttBroker { host, port, .. }, words) = (self.broker(attempt), trouble.words());
         if words.starts_with("broker") {
@@ -289,7 +289,7 @@ impl Dialler {
                 break ack;
             }
             if input.len() > PACKET_BYTES {
-                return Err(Trouble::Passing("its answer is no CONNACK; is it an MQTT broker?".into()));
+                return Err(Trouble::Passing("its answer is not a CONNACK; is it an MQTT broker?".into()));
             }
             if stream.read_buf(&mut input).await.map_err(passing)? == 0 {
                 // Some brokers close the connection when they do not support the version, others when they do not
@@ -332,8 +332,8 @@ impl Dialler {
     }
 }
 
-/// A certificate that is not valid is a permanent error; a broken connection is not.
-/// The handshake. It is boxed, because the states of a future are linked even where no condition reaches them.
+/// Performs the TLS handshake. An invalid certificate is a permanent error; a broken connection is not. The future is
+/// boxed, because the states of a future are linked into the binary even if they are unreachable.
 fn encrypt(
     config: ClientConfig,
     host: &str,
@@ -342,7 +342,7 @@ fn encrypt(
     assert!(Feature::Tls.is_built(), "there is no configuration without it");
     Box::pin(async move {
         let name = ServerName::try_from(host.to_owned());
-        let name = name.map_err(|_| Trouble::Lasting(format!("`{host}` is no name that TLS can check")))?;
+        let name = name.map_err(|_| Trouble::Lasting(format!("`{host}` is not a name that TLS can check")))?;
         let connected = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
         Ok(Box::new(connected.map_err(tls_trouble)?) as Box<dyn Stream>)
     })

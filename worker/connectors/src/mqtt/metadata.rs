@@ -22,9 +22,9 @@ enum Kind {
 }
 
 pub struct Metadata {
-    /// Position in the schema, content, values.
+    /// For each column: its index in the schema, its kind, and its values.
     columns: Vec<(usize, Kind, Column)>,
-    /// A column needs the properties.
+    /// Some column needs the MQTT 5 properties.
     properties: bool,
 }
 

@@ -1,12 +1,14 @@
 //! `'connector' = 'mqtt'`: a source and a sink for MQTT 5 and 3.1.1.
 //!
-//! MQTT cannot replay: once a message is acknowledged, it is ours alone. So the source acknowledges only what is durable,
-//! by default in the ingest log on the worker's disk (`'ack' = 'log'`), or in a completed checkpoint (`'checkpoint'`).
-//! Nothing acknowledged is lost. A crash between the two makes the broker send again: QoS 2 messages are recognised by
-//! their packet ids and content, those of QoS 1 by `'mqtt.dedup.key'`, without which they are read at least once. With a
-//! shared group keys are compared per subtask: what the broker gives to another one after a session has ended is not
-//! recognised. A job that nobody could resume acknowledges messages as they come.
-//! The sink is at-least-once: a checkpoint completes when the broker has taken all that was written before it.
+//! MQTT cannot replay: once a message is acknowledged, only this client has it. So the source acknowledges only what is
+//! durable, by default in the ingest log on the worker's disk (`'ack' = 'log'`), or in a completed checkpoint
+//! (`'checkpoint'`). No acknowledged message is lost. A crash between storing and acknowledging makes the broker
+//! resend: QoS 2 messages are recognised by their packet ids and content, and QoS 1 messages by `'mqtt.dedup.key'`,
+//! without which they are read at least once. With a shared group keys are compared per subtask, so a message that the
+//! broker gives to another subtask after a session has ended is not recognised. A job that cannot be resumed
+//! acknowledges messages on arrival.
+//!
+//! The sink is at-least-once: a checkpoint completes when the broker has accepted everything that was written before it.
 
 mod covered;
 mod dedup;

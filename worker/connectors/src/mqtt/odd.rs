@@ -1,9 +1,10 @@
-//! Messages that are no rows: text on a topic of JSON, the empty message that removes a retained one, one that is too long.
+//! Handles messages that cannot become rows: plain text on a JSON topic, the empty message that removes a retained one,
+//! or a message that is too long.
 //!
-//! Anybody may publish to a topic, and a broker sends what is not acknowledged again and again, so no such message may be
-//! the end of a job for good. By default it is left out: it goes to the error table; without one it is counted, and the
-//! first of them is shown. Where the table asks for `'on-error' = 'fail'`, the job fails, but only when a checkpoint has
-//! completed that is behind the message. So the next start goes on with the one after it.
+//! Any client may publish to a topic, and a broker resends unacknowledged messages indefinitely, so no such message may
+//! stop a job permanently. By default it is skipped: it is written to the error table; without one it is counted, and
+//! the first is logged. With `'on-error' = 'fail'` the job fails, but only after a checkpoint that includes the message
+//! has completed. So the next start resumes after it.
 
 use super::log::record::Record;
 use crate::error::Error;
@@ -22,19 +23,19 @@ pub struct Odd {
     pub tombstones: u64,
     told: bool,
     told_tombstone: bool,
-    /// The message for which the job fails.
+    /// The message that will fail the job.
     pub refused: Option<Refused>,
 }
 
-/// A message for which the job fails after the next checkpoint that includes it.
+/// An undecodable message that fails the job after the next checkpoint that includes it.
 pub struct Refused {
-    /// Index of its slot.
+    /// Index of the slot that received the message.
     pub slot: usize,
     pub number: u64,
     pub error: Error,
 }
 
-/// The origin of a message.
+/// The table, slot and sequence number of a message.
 pub struct Origin<'a> {
     pub table: &'a str,
     /// Index and name of the slot.
@@ -56,8 +57,8 @@ impl Odd {
         }
         if on_error == OnError::Fail {
             let what = format!(
-                "{name}: message {number} on topic `{topic}`, {}, is no row: {error}; 'on-error' is 'fail', and the next start \
-                 goes on behind it",
+                "{name}: message {number} on topic `{topic}`, {}, is not a valid row: {error}; 'on-error' is \
+                 'fail', and the next start resumes after it",
                 shown(record)
             );
             tracing::error!("table \"{table}\": {what}");
@@ -67,8 +68,9 @@ impl Odd {
         self.rows.push(table, Some(&topic), Some(number), error);
         if !self.kept && !std::mem::replace(&mut self.told, true) {
             tracing::warn!(
-                "table \"{table}\": {name}: message {number} on topic `{topic}`, {}, is no row: {error}. It is left out, and so \
-                 are others of its kind; they are counted as rows that could not be decoded. An 'error.table' keeps them",
+                "table \"{table}\": {name}: message {number} on topic `{topic}`, {}, is not a valid row: \
+                 {error}. It is skipped, and so are others of its kind; they are counted as rows that could \
+                 not be decoded. An 'error.table' keeps them",
                 shown(record)
             );
         }
@@ -86,14 +88,15 @@ impl Odd {
         self.tombstones += 1;
         if !std::mem::replace(&mut self.told_tombstone, true) {
             tracing::warn!(
-                "table \"{table}\": {name}: message {number} on topic `{topic}` has 0 bytes, which removes the retained message \
-                 of the topic and is no row. Such messages are counted as records without a value"
+                "table \"{table}\": {name}: message {number} on topic `{topic}` has 0 bytes, which removes \
+                 the retained message of the topic and is not a row. Such messages are counted as records \
+                 without a value"
             );
         }
     }
 }
 
-/// Length and beginning of a message.
+/// Describes a message by its length and its first characters.
 fn shown(record: &Record) -> String {
     let text = String::from_utf8_lossy(record.payload);
     let front: String = text.chars().take(SHOWN_CHARS).flat_map(char::escape_debug).collect();

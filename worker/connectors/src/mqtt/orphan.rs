@@ -26,7 +26,7 @@ pub struct Name {
 
 /// The directory for these files, created if necessary.
 pub fn directory() -> io::Result<PathBuf> {
-    // SAFETY: it has no preconditions and cannot fail.
+    // SAFETY: `geteuid` has no preconditions and cannot fail.
     let user = unsafe { libc::geteuid() };
     let directory = std::env::temp_dir().join(format!("edgeflow-{user}"));
     match DirBuilder::new().mode(MODE).create(&directory) {
@@ -40,7 +40,7 @@ pub fn directory() -> io::Result<PathBuf> {
     Ok(directory)
 }
 
-/// The first id of this query that no running process uses. `query` identifies the query.
+/// Locks and returns the first client id for this query that no running process uses. `query` identifies the query.
 pub fn take(directory: &Path, query: &str) -> io::Result<Name> {
     let query = crc32fast::hash(query.as_bytes());
     for number in 0..PROCESSES_MAX {

@@ -1,41 +1,40 @@
-//! Which messages the broker has not accepted yet, and what is sent again after a reconnect. Pure.
+//! Tracks the messages that the broker has not accepted yet, and what is resent after a reconnect. No I/O.
 //!
-//! Rules. The broker limits the number of unacknowledged messages. A message is accepted by its PUBACK (QoS 1) or
-//! PUBCOMP (QoS 2): after the PUBREC alone a broker may still lose it, if it forwards messages only when they are
-//! released and loses the session before. After a reconnect all messages that were not accepted are sent again in
-//! order, marked as duplicates if the broker has the session; for those that it has received, only the release is sent
-//! again. If the broker declines a message because of a limit, it is published again as a new one, and nothing else is
-//! sent until then.
+//! The broker limits the number of unacknowledged messages. A message is accepted by its PUBACK (QoS 1) or PUBCOMP (QoS
+//! 2): after the PUBREC alone a broker may still lose it, if it forwards messages only when they are released and loses
+//! the session before. After a reconnect all unaccepted messages are resent in order, marked as duplicates if the
+//! broker has the session; for those that it has received, only the release is resent. If the broker declines a message
+//! because of a limit, it is published again as a new message, and nothing else is sent until then.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// A message as it is sent: a packet with space for its id.
+/// An encoded PUBLISH packet, with space for its packet id.
 pub type Message = Arc<Vec<u8>>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// `max`: how many unacknowledged messages the broker allows.
+    /// The client has connected. `max`: how many unacknowledged messages the broker allows.
     Connected {
         session: bool,
         max: u16,
     },
     Push(Message),
-    /// PUBACK.
+    /// The broker has sent a PUBACK.
     Taken {
         pkid: u16,
     },
-    /// PUBACK or PUBREC with a temporary refusal.
+    /// The broker has sent a PUBACK or PUBREC with a temporary refusal.
     Declined {
         pkid: u16,
     },
     /// Declined messages may be sent again.
     Again,
-    /// PUBREC.
+    /// The broker has sent a PUBREC.
     Received {
         pkid: u16,
     },
-    /// PUBCOMP.
+    /// The broker has sent a PUBCOMP.
     Completed {
         pkid: u16,
     },
@@ -55,7 +54,7 @@ pub struct Outbox {
     declined: BTreeMap<u64, Message>,
     /// Messages that were sent and not accepted, in order of first sending.
     sent: BTreeMap<u64, Sent>,
-    /// The place in `sent` for each packet id.
+    /// The key in `sent` for each packet id.
     by_id: BTreeMap<u16, u64>,
     /// Messages of a lost connection that are to be sent again.
     again: VecDeque<u64>,
@@ -128,7 +127,7 @@ impl Outbox {
                 self.send()
             }
             Event::Received { pkid } => {
-                // An unknown id: the message was accepted on an earlier connection.
+                // If the id is unknown, the message was accepted on an earlier connection.
                 let order = self.by_id.get(&pkid);
                 if let Some(sent) = order.and_then(|order| self.sent.get_mut(order)) {
                     sent.received = true;
@@ -138,7 +137,7 @@ impl Outbox {
         }
     }
 
-    /// Puts messages before those that were never sent.
+    /// Moves the declined messages to the front of the queue.
     fn requeue(&mut self) {
         for (_, message) in std::mem::take(&mut self.declined).into_iter().rev() {
             self.waiting.push_front(message);
@@ -210,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_are_under_way_than_the_broker_allows() {
+    fn no_more_are_in_flight_than_the_broker_allows() {
         let mut outbox = Outbox::new(1);
         assert_eq!(outbox.step(Event::Push(message(1))), [], "there is no connection");
         assert_eq!(ids(&outbox.step(Event::Connected { session: false, max: 2 })), [(1, 1, false)]);
@@ -238,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_taken_is_sent_again_in_order() {
+    fn unaccepted_messages_are_resent_in_order() {
         let mut outbox = Outbox::new(1);
         outbox.step(Event::Connected { session: false, max: 10 });
         (1..=3).for_each(|n| drop(outbox.step(Event::Push(message(n)))));
@@ -270,7 +269,7 @@ mod tests {
         outbox.step(Event::Completed { pkid: 1 });
         outbox.step(Event::Received { pkid: 2 });
         assert_eq!(outbox.len(), 1, "it is not complete");
-        // A new session knows of nothing that was received in the old one.
+        // A new session does not know which messages were received in the old one.
         assert_eq!(ids(&outbox.step(Event::Connected { session: false, max: 10 })), [(2, 2, false)]);
         outbox.step(Event::Received { pkid: 2 });
         outbox.step(Event::Completed { pkid: 2 });

@@ -1,9 +1,10 @@
-//! MQTT packets of a client, version 5 and 3.1.1: bytes to borrowed views and back. Pure; strict; never panics on input.
+//! Encodes and decodes the MQTT packets of a client, for versions 5 and 3.1.1. Decoding is strict, borrows from the
+//! input, and never panics.
 //!
-//! Why not a client library: a PUBLISH is looked at where it lies, so that topic, properties and payload are copied once,
-//! into the ingest log; and acknowledgements are ours to time, number by number, which the event loops of the
-//! libraries do not leave to us (one flush an acknowledgement, acknowledgements of an old connection on a new one,
-//! releases that an old process owes taken for errors).
+//! No client library is used, for two reasons. A PUBLISH is parsed in place, so that topic, properties and payload are
+//! copied only once, into the ingest log. And the connector must control when each acknowledgement is sent, which the
+//! libraries' event loops do not allow (they flush once per acknowledgement, send acknowledgements of an old connection
+//! on a new one, and treat releases owed by an earlier process as errors).
 
 use crate::format::varint;
 use bytes::Buf;
@@ -20,7 +21,7 @@ pub struct Malformed(pub &'static str);
 
 type Read<T> = Result<T, Malformed>;
 
-/// The position of a packet's body after its fixed header.
+/// The fixed header of an MQTT packet: its first byte, and the lengths of header and body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame {
     pub first: u8,
@@ -29,7 +30,7 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// None: more bytes are needed.
+    /// Parses the fixed header. None: more bytes are needed.
     #[inline]
     pub fn of(input: &[u8]) -> Read<Option<Frame>> {
         let Some((first, rest)) = input.split_first() else { return Ok(None) };
@@ -48,7 +49,7 @@ impl Frame {
     }
 }
 
-/// A number of one to four bytes, and its length. None: more bytes are needed.
+/// Reads a variable-length integer of one to four bytes, and returns it with its length. None: more bytes are needed.
 #[inline]
 fn variable(bytes: &[u8]) -> Read<Option<(usize, usize)>> {
     match varint::read(&bytes[..bytes.len().min(4)]) {
@@ -65,7 +66,7 @@ pub struct Publish<'a> {
     pub retain: bool,
     pub pkid: u16,
     pub topic: &'a [u8],
-    /// Without their length.
+    /// The MQTT 5 properties, without their length prefix.
     pub properties: &'a [u8],
     pub payload: &'a [u8],
 }
@@ -147,7 +148,7 @@ impl<'a> Bytes<'a> {
     }
 }
 
-/// MQTT 5 properties, one after another.
+/// A reader over encoded MQTT 5 properties.
 #[derive(Clone, Copy, Debug)]
 pub struct Properties<'a>(pub &'a [u8]);
 
@@ -268,7 +269,7 @@ fn connack(bytes: &mut Bytes, five: bool) -> Read<ConnAck> {
     Ok(ack)
 }
 
-/// `body` may end within the payload.
+/// Parses a PUBLISH. `body` may be truncated within the payload.
 #[inline]
 pub fn publish(version: MqttVersion, first: u8, body: &[u8]) -> Read<Publish<'_>> {
     let mut bytes = Bytes(body);
@@ -277,7 +278,7 @@ pub fn publish(version: MqttVersion, first: u8, body: &[u8]) -> Read<Publish<'_>
         return Err(Malformed("a message with quality of service 3"));
     }
     if topic.is_empty() || std::str::from_utf8(topic).is_err() {
-        return Err(Malformed("a message whose topic is empty or no UTF-8"));
+        return Err(Malformed("a message whose topic is empty or not UTF-8"));
     }
     let pkid = if qos == 0 { 0 } else { bytes.pkid()? };
     let properties = if version == MqttVersion::V5 { bytes.properties()?.0 } else { &[] };
@@ -285,7 +286,7 @@ pub fn publish(version: MqttVersion, first: u8, body: &[u8]) -> Read<Publish<'_>
     Ok(Publish { dup, qos, retain, pkid, topic, properties, payload: bytes.0 })
 }
 
-/// An acknowledgement, which has only a packet id. `kind`: its fixed header.
+/// Writes an acknowledgement, which has only a packet id. `kind`: its fixed header.
 #[inline]
 pub fn ack(kind: Ack, pkid: u16, out: &mut impl Extend<u8>) {
     let [high, low] = pkid.to_be_bytes();
@@ -303,8 +304,7 @@ pub enum Ack {
 
 pub const PINGREQ: [u8; 2] = [0xc0, 0];
 
-/// Closes a connection. The broker keeps the session until it expires, unless it is told to `forget` it, which only
-/// MQTT 5 supports.
+/// Builds a DISCONNECT. The broker keeps the session until it expires, unless `forget` is set, which only MQTT 5 supports.
 pub fn disconnect(version: MqttVersion, forget: bool) -> Vec<u8> {
     if !forget || version == MqttVersion::V311 {
         return vec![0xe0, 0];
@@ -365,7 +365,7 @@ impl Connect<'_> {
     }
 }
 
-/// `id`: the broker sends it with every message that matches one of the filters; only in MQTT 5.
+/// Builds a SUBSCRIBE. `id`: the subscription identifier, which the broker sends with every matching message; only in MQTT 5.
 pub fn subscribe(version: MqttVersion, pkid: u16, filters: &[String], qos: u8, id: Option<u32>) -> Vec<u8> {
     let mut body = pkid.to_be_bytes().to_vec();
     if version == MqttVersion::V5 {
@@ -396,7 +396,7 @@ pub fn unsubscribe(version: MqttVersion, pkid: u16, filters: &[String]) -> Vec<u
     framed(0xa2, &body)
 }
 
-/// `properties`: without their length.
+/// Writes a PUBLISH. Its `properties` have no length prefix.
 pub fn write_publish(version: MqttVersion, publish: &Publish, out: &mut Vec<u8>) {
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
     let mut length = Vec::with_capacity(4);
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn connack_tells_what_the_broker_allows() {
+    fn connack_reports_what_the_broker_allows() {
         let body = [1, 0, 8, 33, 0, 20, 19, 0, 9, 36, 1];
         let frame = Frame { first: 0x20, head: 2, body: body.len() };
         let Ok(Packet::ConnAck(ack)) = read(MqttVersion::V5, frame, &body) else { panic!("a CONNACK") };
@@ -486,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn broker_that_only_speaks_3_1_1_is_told_by_what_to_set() {
+    fn broker_with_only_3_1_1_gets_a_hint_about_the_option() {
         let frame = Frame { first: 0x20, head: 2, body: 2 };
         let Ok(Packet::ConnAck(ack)) = read(MqttVersion::V5, frame, &[0, 1]) else { panic!("a CONNACK") };
         assert!(meaning(MqttVersion::V5, ack.reason).contains("'protocol.version' = '3.1.1'"));

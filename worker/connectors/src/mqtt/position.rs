@@ -1,5 +1,5 @@
-//! What a checkpoint keeps of an MQTT source: for each slot its session at the broker, the id of its log, and the read
-//! position. A job that starts from a savepoint takes over both.
+//! The checkpointed state of an MQTT source: for each slot its session at the broker, the id of its log, and the read
+//! position. A job that starts from a savepoint takes over the sessions and logs.
 //!
 //! A slot is a client id with its session at the broker and its log. There are as many slots as the highest
 //! parallelism that the job ever had: with a lower parallelism a subtask has several, so that the messages of every
@@ -19,7 +19,7 @@ pub struct SlotPosition {
     pub slot: u32,
     /// Id of the log; None if messages are acknowledged by checkpoints.
     pub log: Option<u64>,
-    /// The next record.
+    /// The next record to read.
     pub next: u64,
     /// The first record whose key is needed to recognise duplicates.
     pub keep: u64,
@@ -28,7 +28,7 @@ pub struct SlotPosition {
     /// The fingerprints of their messages, in the same order. Absent: they are not known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fingerprints: Vec<u32>,
-    /// The client id of the session. Absent: the table gives it, or it is derived from the job's id.
+    /// The client id of the session. Absent: the table sets it, or it is derived from the job's id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
     /// Set if the source was stopped: number of messages in the log that were not read. Absent: the source was
@@ -90,7 +90,7 @@ pub fn read(blobs: &[Vec<u8>], ack: MqttAck) -> Result<Restored> {
     Ok(restored)
 }
 
-/// The slots of one subtask.
+/// The slots that are assigned to one subtask.
 pub fn deal(restored: &Restored, shared: bool, index: u32, parallelism: u32) -> Vec<u32> {
     let known = restored.slots.keys().next_back().map_or(0, |last| last + 1);
     // Without a shared group every slot would get all messages.

@@ -1,10 +1,10 @@
-//! When a source that acknowledges by checkpoints wants one before its time. Pure.
+//! Decides when a source that acknowledges on checkpoints requests an early checkpoint. No I/O.
 //!
-//! A broker has a limited number of messages under way to a client. The others wait in a queue, which is limited too: what
-//! comes beyond that is dropped. So a checkpoint is wanted when half of `'max.inflight'` waits for it. Many brokers have a
-//! lower limit of their own and do not say which (Mosquitto has 20 with MQTT 3.1.1, EMQX 32). So one is also wanted when
-//! messages wait for it and no more come: soon where they stop at the same number as before the last checkpoint, which is the
-//! limit then, and after a while at any other number.
+//! A broker limits the messages in flight to a client. The others wait in a queue, which is limited too, and drops any
+//! excess. So a checkpoint is requested when half of `'max.inflight'` is waiting for it. Many brokers have a lower
+//! limit of their own and do not announce it (Mosquitto has 20 with MQTT 3.1.1, EMQX 32). So a checkpoint is also
+//! requested when messages are waiting for it and no more arrive: soon if they stop at the same count as before the
+//! last checkpoint, which must then be the limit, and after a longer wait at any other count.
 
 /// With fewer messages no stall is detected: it would look like a quiet topic.
 const LEAST: u64 = 16;
@@ -30,7 +30,7 @@ impl Pressure {
         Pressure { half: u64::from(inflight).div_ceil(2), last: None, owed: 0, since_ms: 0, asked: false }
     }
 
-    /// `owed`: number of unacknowledged messages. Returns true once before each checkpoint.
+    /// Whether to request a checkpoint; true at most once per checkpoint. `owed`: number of unacknowledged messages.
     pub fn wants(&mut self, owed: u64, now_ms: i64) -> bool {
         if owed != self.owed {
             (self.owed, self.since_ms) = (owed, now_ms);
@@ -41,7 +41,7 @@ impl Pressure {
         wanted && !std::mem::replace(&mut self.asked, true)
     }
 
-    /// A checkpoint has completed. `owed`: the number before it.
+    /// Records a completed checkpoint. `owed`: the number of unacknowledged messages before it.
     pub fn completed(&mut self, owed: u64) {
         (self.last, self.asked) = (Some(owed), false);
     }
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_of_what_may_be_under_way_wants_a_checkpoint_once() {
+    fn half_of_max_inflight_requests_one_checkpoint() {
         let mut pressure = Pressure::new(100);
         assert!(!pressure.wants(49, 0));
         assert!(pressure.wants(50, 1));
@@ -61,7 +61,8 @@ mod tests {
         assert!(!pressure.wants(0, 3) && pressure.wants(60, 4));
     }
 
-    /// Messages that come within ten seconds, with a checkpoint every ten seconds and when one is wanted, which takes 30 ms.
+    /// Simulates one ten-second checkpoint interval, in which a requested checkpoint takes 30 ms. Returns the numbers of
+    /// received messages and of checkpoints.
     fn received(limit: u64, per_ms: f64) -> (u64, usize) {
         let mut pressure = Pressure::new(4096);
         let (mut covered, mut received, mut checkpoints) = (0, 0, 0);
@@ -81,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn limit_that_a_broker_does_not_tell_is_found() {
+    fn unannounced_broker_limit_is_detected() {
         let (received, _) = received(20, 0.2);
         assert!(received > 1_500, "{received} of 2000 messages with 20 under way");
     }

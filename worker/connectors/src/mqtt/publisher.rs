@@ -1,5 +1,5 @@
-//! The sink's connection: sends the messages of the task, and reports which ones the broker has accepted. It
-//! reconnects without end; the task decides how long it waits.
+//! The sink's connection: sends the messages of the task, and reports which ones the broker has accepted. It reconnects
+//! indefinitely; the task decides how long to wait.
 
 use super::identity::Identity;
 use super::link::{Dialler, Link, Trouble, at};
@@ -58,7 +58,7 @@ impl State {
     }
 }
 
-/// State shared by the task and the connection's thread.
+/// The queue of outgoing messages, shared by the sink's task and the connection's thread.
 #[derive(Default)]
 pub struct Outgoing {
     state: Mutex<State>,
@@ -67,7 +67,7 @@ pub struct Outgoing {
 }
 
 impl Outgoing {
-    /// Blocks until there is space. The inner error: the broker has accepted nothing within the timeout.
+    /// Queues a message, blocking until there is space. The inner error: the broker has accepted nothing within the timeout.
     pub fn push(&self, message: Message, timeout: Duration) -> Result<std::result::Result<(), usize>> {
         let room = |state: &State| {
             state.queued_bytes + state.outbox.1 < UNACKNOWLEDGED_BYTES && state.left() < UNACKNOWLEDGED_MESSAGES
@@ -110,7 +110,7 @@ impl Outgoing {
             if state.left {
                 return Err(Error::new(
                     Code::Unavailable,
-                    "the task is told to leave, and messages wait for the broker",
+                    "the task was cancelled while messages waited for the broker",
                 ));
             }
             if until(&state) {
@@ -136,7 +136,7 @@ impl Outgoing {
         lock(&self.state).trouble.clone()
     }
 
-    /// Ends all blocked calls.
+    /// Cancels all blocked calls.
     pub fn leave(&self) {
         lock(&self.state).left = true;
         self.changed.notify_all();
@@ -209,7 +209,7 @@ struct Publisher {
 
 impl Publisher {
     async fn run(mut self) {
-        // The seed is not the job's name, because the devices of a fleet run jobs with the same name.
+        // Seed randomly rather than by job name, because the devices of a fleet run jobs with the same name.
         let mut chance = SmallRng::seed_from_u64(RandomState::new().hash_one(0));
         let (mut attempt, mut failures) = (0, 0u32);
         let outgoing = self.outgoing.clone();
@@ -272,7 +272,7 @@ impl Publisher {
         );
         let Link { mut writing, .. } = link;
         let goodbye = packet::disconnect(self.dialler.connection.version, false);
-        // A broken connection leaves the session as well.
+        // Ignore errors: a broken connection also leaves the session intact.
         let _ = tokio::time::timeout(GOODBYE, writing.write_all(&goodbye)).await;
         let _ = tokio::time::timeout(GOODBYE, writing.shutdown()).await;
     }
@@ -344,12 +344,12 @@ impl Publisher {
                 let actions = self.outbox.step(Event::Push(message));
                 self.carry_out(actions, out);
             }
-            self.tell();
+            self.update_counts();
         }
     }
 
-    /// Updates the numbers that blocked calls of the task wait for.
-    fn tell(&self) {
+    /// Updates the counts that blocked calls of the task wait for.
+    fn update_counts(&self) {
         let mut state = lock(&self.outgoing.state);
         let now = (self.outbox.len(), self.outbox.bytes());
         if now != state.outbox {
@@ -367,7 +367,7 @@ impl Publisher {
                 Action::Send { message, pkid, dup } => {
                     if message.len() > self.packet_max {
                         let (found, max) = (message.len(), self.packet_max);
-                        let what = format!("{}: a message has {found} bytes, the broker takes {max}", self.name);
+                        let what = format!("{}: a message has {found} bytes, the broker accepts {max}", self.name);
                         self.outgoing.fail(Error::invalid(what));
                         continue;
                     }
@@ -376,7 +376,7 @@ impl Publisher {
                     if dup {
                         out[at] |= 8;
                     }
-                    // The packet id follows after the fixed header and the topic.
+                    // The packet id follows the fixed header and the topic.
                     if let (1.., Ok(Some(frame))) = (pkid, Frame::of(&message)) {
                         let topic = usize::from(u16::from_be_bytes([message[frame.head], message[frame.head + 1]]));
                         let id = at + frame.head + 2 + topic;
@@ -436,18 +436,18 @@ impl Publisher {
             }
         }
         if any {
-            self.tell();
+            self.update_counts();
         }
         Ok(())
     }
 
-    /// The broker has accepted a message.
+    /// Records that the broker has accepted a message.
     fn accepted(&mut self) {
         self.refusals = 0;
         self.server.clear();
     }
 
-    /// The broker has refused a message: it is published again later, or the job fails.
+    /// Handles a refused message: it is published again later, or the job fails.
     fn refused(&mut self, pkid: u16, reason: u8) -> Event {
         let what =
             format!("the broker refused a message: {}", reason::meaning(self.dialler.connection.version, reason));

@@ -2,7 +2,7 @@
 
 use ef_proto::connector::MqttVersion;
 
-/// What a reason of a CONNACK, SUBACK, PUBACK or DISCONNECT means.
+/// Describes the reason code of a CONNACK, SUBACK, PUBACK or DISCONNECT.
 pub fn meaning(version: MqttVersion, reason: u8) -> String {
     let words = match (version, reason) {
         (MqttVersion::V311, 1) => "unacceptable protocol version",
@@ -10,7 +10,7 @@ pub fn meaning(version: MqttVersion, reason: u8) -> String {
         (MqttVersion::V311, 3) => "server unavailable",
         (MqttVersion::V311, 4) => "bad user name or password",
         (MqttVersion::V311, 5) => "not authorized",
-        // In the terms of 3.1.1: such a broker does not know the response that version 5 expects.
+        // A 3.1.1 broker answers with its own code, because it does not know the response that version 5 expects.
         (MqttVersion::V5, 1) => "it does not speak MQTT 5, expected 'protocol.version' = '3.1.1'",
         (_, 0x80) => "unspecified error",
         (_, 0x81) => "malformed packet",

@@ -1,8 +1,8 @@
-//! What the threads of one slot share: how far the log is durable, its newest chunks in memory, and how it goes.
+//! State shared by the threads of one slot: how far the log is durable, its newest chunks in memory, and status flags.
 //!
-//! With a log, memory is a short cut: chunks that the task has not taken in time are dropped from it and read from the
-//! disk. Without one (acknowledged by checkpoints) they are nowhere else; then the connection is not read while the ring
-//! is full.
+//! With a log, memory is only a cache: chunks that the task has not taken in time are evicted and later read from disk.
+//! Without a log (acknowledgement on checkpoints) they exist nowhere else, so the connection is not read while the ring
+//! buffer is full.
 
 use crate::error::Error;
 use crate::sync::lock;
@@ -13,7 +13,7 @@ use std::thread::Thread;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Memory for chunks that are nowhere else.
+/// Memory limit for chunks that are stored nowhere else.
 const RING_BYTES: usize = 1 << 20;
 
 /// Memory for the newest chunks of a log: two full ones. A task that is further behind reads from the page cache.
@@ -37,11 +37,11 @@ struct State {
 #[derive(Debug, Default)]
 pub struct Shared {
     state: Mutex<State>,
-    /// The log's floor has risen, or the slot is stopped.
+    /// Signalled when the log's floor has risen, or the slot is stopped.
     room: Condvar,
     /// Wakes the connection's thread.
     pub wake: Notify,
-    /// The connection's thread, which is parked while messages gather.
+    /// The connection's thread, which is parked while messages accumulate.
     pub connection: OnceLock<Thread>,
     /// The task has read all records below this number.
     read: AtomicU64,
@@ -51,24 +51,24 @@ pub struct Shared {
     covered: AtomicU64,
     /// A checkpoint of this deployment has completed.
     pub completed: Flag,
-    /// The session has no filters of earlier versions of the job any more.
+    /// The session no longer has filters of earlier revisions of the job.
     pub unsubscribed: Flag,
     /// The log is full, and needs a checkpoint.
     pub short: Flag,
-    /// The connection does not read any more.
+    /// The connection has stopped reading.
     pub paused: Flag,
     /// All messages that were received before the pause are durable.
     pub settled: Flag,
     pub stopped: Flag,
     /// The broker is to delete the session when the connection ends.
     pub forgotten: Flag,
-    /// Failed and lost connections.
+    /// Number of failed and lost connections.
     pub troubles: AtomicU64,
     /// QoS 0 messages lost because the log could not be written.
     pub lost: AtomicU64,
 }
 
-/// A fact that one thread sets and others read.
+/// A boolean that one thread sets and others read.
 #[derive(Debug, Default)]
 pub struct Flag(AtomicBool);
 
@@ -96,8 +96,8 @@ impl Shared {
         Arc::new(shared)
     }
 
-    /// Records below `end` are durable. `drops`: chunks that do not fit into memory are dropped, because they are on
-    /// disk.
+    /// Makes a durable chunk available to the task. `drops`: chunks that do not fit into memory are evicted, because
+    /// they are on disk.
     pub fn publish(&self, chunk: Held, drops: bool) {
         let mut state = lock(&self.state);
         state.durable = chunk.end;
@@ -109,7 +109,7 @@ impl Shared {
         }
     }
 
-    /// Ends the connection's pause for a moment: the writer has sent a report.
+    /// Unparks the connection's thread, because the writer has sent a report.
     pub fn reported(&self) {
         if let Some(connection) = self.connection.get() {
             connection.unpark();
@@ -120,7 +120,7 @@ impl Shared {
         lock(&self.state).ring_bytes >= RING_BYTES
     }
 
-    /// The chunk with this record.
+    /// Takes the chunk that contains record `next`.
     pub fn take(&self, next: u64) -> Result<Taken, Error> {
         self.read.store(next, Ordering::Release);
         let mut state = lock(&self.state);
@@ -172,7 +172,7 @@ impl Shared {
         self.covered.load(Ordering::Acquire)
     }
 
-    /// A checkpoint has completed.
+    /// Records that a completed checkpoint covers the records before `end`.
     pub fn cover(&self, end: u64) {
         self.covered.fetch_max(end, Ordering::AcqRel);
         self.completed.set(true);
@@ -197,7 +197,7 @@ impl Shared {
         }
     }
 
-    /// `forget`: the session will never be resumed.
+    /// Stops the slot. `forget`: the session will never be resumed.
     pub fn stop(&self, forget: bool) {
         self.forgotten.set(forget);
         self.stopped.set(true);

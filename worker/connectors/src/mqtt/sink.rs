@@ -137,7 +137,8 @@ impl MqttSink {
         Error::new(
             Code::Unavailable,
             format!(
-                "{}: the broker has taken nothing for {seconds} s ('sink.flush-timeout'), {left} messages wait{why}",
+                "{}: the broker has accepted nothing for {seconds} s ('sink.flush-timeout'), {left} messages \
+                 wait{why}",
                 self.name
             ),
         )

@@ -1,4 +1,4 @@
-//! One slot of the source: its log, its connection, how far it is read, and which keys are known.
+//! One slot (broker session) of the source: its log, its connection, its read position, and its known deduplication keys.
 
 use super::covered;
 use super::dedup::Dedup;
@@ -26,7 +26,8 @@ use std::sync::Arc;
 /// messages.
 const ORPHAN_MS: u64 = 10 * 60_000;
 
-/// Records that are only kept for their keys may use this part of the disk: a checkpoint does not free them.
+/// Records that are retained only for their deduplication keys may use one part in this many of the disk: a checkpoint
+/// does not free them.
 const KEYS_PART_OF_DISK: u64 = 8;
 
 /// A session at the broker with its log, read by one subtask: see [`position`](super::position).
@@ -41,14 +42,14 @@ pub struct Slot {
     /// Declared after the connection, which must be closed before another process may use the id.
     _orphan: Option<orphan::Name>,
     pub(super) reader: Option<Reader>,
-    /// The next record to be read, and the first one whose row counts.
+    /// The next record to read, and the first record whose row is emitted.
     pub(super) next: u64,
     pub(super) emit_from: u64,
     /// The first record whose key was needed at the restored position.
     pub(super) keep: u64,
     pub(super) chunk: Option<(Arc<Vec<u8>>, usize)>,
     pub(super) dedup: Option<Dedup>,
-    /// First record and bytes of each chunk whose keys are kept, and the sum of the bytes.
+    /// First record and size of each chunk whose keys are retained, and the total size.
     pub(super) spans: VecDeque<(u64, u64)>,
     pub(super) spans_bytes: u64,
     /// Upper bound of `spans_bytes`.
@@ -151,7 +152,7 @@ impl Slot {
         })
     }
 
-    /// A checkpoint with this position has completed.
+    /// Records that a checkpoint with this position has completed.
     pub fn cover(&self, position: u64) {
         self.ingest.shared.cover(position);
         if let (Some(directory), Some(log)) = (&self.directory, self.log) {
@@ -167,8 +168,8 @@ impl Slot {
         }
     }
 
-    /// After the connection has stopped reading: whether all messages that only this process has were read. The broker
-    /// keeps those without an acknowledgement.
+    /// Whether all messages that only this process has were read, once the connection has stopped reading. The broker
+    /// keeps the unacknowledged ones.
     pub fn is_dry(&self) -> bool {
         self.acks == Acks::Checkpoint || (self.ingest.shared.settled.get() && self.unread() == 0)
     }
@@ -207,8 +208,8 @@ impl Slot {
         Ok(Some((chunk, at)))
     }
 
-    /// Skips records that the disk has lost, as `error` says. Before the checkpoint's position only keys are lost,
-    /// after it messages.
+    /// Skips records that the disk has lost, as reported by `error`. Before the checkpoint's position only
+    /// deduplication keys are lost; after it, messages.
     fn leap(&mut self, error: Error) -> Result<()> {
         let behind = self.reader.as_ref().map(|reader| reader.file_behind(self.next)).transpose()?.flatten();
         let from = self.next;
@@ -247,7 +248,7 @@ impl Slot {
         self.next.max(self.emit_from)
     }
 
-    /// The first record that is still needed to continue from here.
+    /// The first record that is still needed to resume from here.
     pub fn floor(&self) -> u64 {
         if self.next < self.emit_from {
             return self.keep;
@@ -257,7 +258,7 @@ impl Slot {
     }
 }
 
-/// Bytes of the log for records that are only kept for their keys.
+/// Bytes of the log that may hold records retained only for their deduplication keys.
 fn keys_bytes(log_bytes: u64, disk_bytes: u64) -> u64 {
     (log_bytes / ef_proto::connector::MQTT_KEYS_PART).min(disk_bytes / KEYS_PART_OF_DISK)
 }
@@ -271,11 +272,11 @@ fn open_log(
     old: Option<&SlotPosition>,
 ) -> Result<Log<Directory>> {
     let shown = || format!("{name}: ingest log `{}`", directory.display());
-    // The log has no file before its first message, and always keeps the last one.
+    // The log has no file before its first message, and afterwards always keeps its last file.
     let is_new = !directory.exists();
     let disk = Directory::open(directory).unavailable(shown)?;
     let in_log = |error: Error| Error::new(error.code, format!("{}: {}", shown(), error.message));
-    // A log that had no message at the checkpoint is still the one that the checkpoint names.
+    // A log that had no message at the checkpoint keeps the id that the checkpoint names.
     let known = old.filter(|old| old.next == 0 && !is_new).and_then(|old| old.log);
     // A log that is created after a checkpoint has an id that is derived from the checkpoint. If the job is killed
     // before its own first checkpoint, it recognises the log by this id.
@@ -332,7 +333,10 @@ fn open_log(
         }
         (Some(gap), MqttGap::Fail) => Err(Error::new(
             Code::Invalid,
-            format!("{}: {gap}. Bring it back, or set 'ingest.log.on-gap' = 'continue' to go on without", shown()),
+            format!(
+                "{}: {gap}. Bring it back, or set 'ingest.log.on-gap' = 'continue' to continue without it",
+                shown()
+            ),
         )),
     }
 }
@@ -341,8 +345,9 @@ fn open_log(
 fn warn(name: &str, options: &Options, acks: Acks) {
     if acks == Acks::Checkpoint {
         tracing::warn!(
-            "{name}: messages are acknowledged by checkpoints; what comes between two of them waits at the broker, which drops \
-             what is beyond its limits (Mosquitto: max_inflight_messages, max_queued_messages)"
+            "{name}: messages are acknowledged by checkpoints; messages that arrive between two checkpoints \
+             wait at the broker, which drops those beyond its limits (Mosquitto: max_inflight_messages, \
+             max_queued_messages)"
         );
     }
     if options.group.is_some() && options.connection.version == MqttVersion::V311 {
@@ -373,8 +378,8 @@ fn orphan(options: &Options, place: &Place, slot: u32) -> Option<orphan::Name> {
         .ok()
 }
 
-/// The client id of a slot: the table's, that of the restored session, or a new one. No two subtasks have the same.
-/// `directory`: that of the log.
+/// The client id of a slot: the table's, that of the restored session, or a new one. It is unique among subtasks.
+/// `directory`: the log's directory.
 fn session(
     options: &Options,
     place: &Place,
@@ -410,8 +415,9 @@ fn session(
         (Some(client), _) if is_ours || old.unread.is_some() => client.clone(),
         (Some(client), _) => {
             tracing::warn!(
-                "the savepoint was taken while its job ran. Messages that have come since wait at the broker in the session \
-                 `{client}`, which is left to that job; 'client.id' names a session to go on with"
+                "the savepoint was taken while its job ran. Messages that have arrived since wait at the \
+                 broker in the session `{client}`, which is left to that job; 'client.id' names a session to \
+                 resume"
             );
             own
         }

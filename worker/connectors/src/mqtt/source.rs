@@ -38,19 +38,19 @@ use std::sync::{Arc, Mutex};
 /// Longest wait that `poll` returns.
 const WAIT_MS: u64 = 5;
 
-/// Rows of a batch at most. A task that has fallen behind for a moment needs no more memory than one that keeps up.
+/// Maximum rows per batch, so that a task that has briefly fallen behind needs no more memory than one that keeps up.
 const BATCH_ROWS: usize = 1_024;
 
-/// Records of at least this many completed checkpoints are kept; more if the job keeps more checkpoints.
+/// Records of at least this many completed checkpoints are retained; more if the job retains more checkpoints.
 const RETAINED: usize = 2;
 
 /// A batch is also closed after this many skipped rows.
 const ERRORS_MAX: usize = 1024;
 
-/// The origin of a record's key.
+/// Where a record's deduplication key comes from.
 enum Key {
     None,
-    /// Index in the schema.
+    /// A column, by its index in the schema.
     Column(usize),
     Property(String),
 }
@@ -62,7 +62,7 @@ pub struct MqttSource {
     last: Arc<AtomicBool>,
     ack: MqttAck,
     filters: Vec<String>,
-    /// Filters of earlier versions of the job that a session may still have.
+    /// Filters of earlier revisions of the job that a session may still have.
     old_filters: Vec<String>,
     schema: SchemaRef,
     decoder: Box<dyn Decoder>,
@@ -72,7 +72,7 @@ pub struct MqttSource {
     /// The slot to be read next.
     turn: usize,
     events: VecDeque<Polled>,
-    /// Number and time of the record of each row in the open batch.
+    /// Record number and receive time of each row in the open batch.
     rows: Vec<(u64, i64)>,
     odd: Odd,
     nulled: Nulled,
@@ -83,7 +83,7 @@ pub struct MqttSource {
     /// The job is being stopped: no more messages are received.
     stopping: bool,
     pressure: Pressure,
-    /// A checkpoint was requested, after which the job fails for a message.
+    /// A checkpoint was requested, for example to fail the job afterwards for an undecodable message.
     asked: bool,
     retained: usize,
     clock: SharedClock,
@@ -270,8 +270,8 @@ impl MqttSource {
         let evicted = slot.dedup.as_mut().map_or(0, Dedup::take_evicted);
         if evicted > 0 {
             tracing::warn!(
-                "{}: {evicted} keys left 'mqtt.dedup.window' before their time; 'mqtt.dedup.max-size' is too small for it, or \
-                 half of 'ingest.log.max-size', which holds the messages of all keys",
+                "{}: {evicted} keys were evicted from 'mqtt.dedup.window' early; 'mqtt.dedup.max-size' is \
+                 too small for it, or half of 'ingest.log.max-size', which holds the messages of all keys",
                 slot.name
             );
         }
@@ -341,7 +341,7 @@ fn user_property<'a>(record: &Record<'a>, name: &str) -> Option<&'a [u8]> {
     None
 }
 
-/// None if the row has no key.
+/// Calls `take` with the bytes of the row's key. None: the row has no key.
 fn with_key<T>(column: &dyn Array, row: usize, take: impl FnOnce(&[u8]) -> T) -> Option<T> {
     if column.is_null(row) {
         return None;
@@ -425,7 +425,7 @@ impl Source for MqttSource {
         if self.odd.refused.is_some() {
             return !std::mem::replace(&mut self.asked, true);
         }
-        // Another checkpoint could not shorten the log any further.
+        // `shortened`: another checkpoint could not shorten the log any further.
         let is_short = |slot: &Slot| {
             let shortened = slot.floors.len() == self.retained && slot.floors.front() == Some(&slot.floor());
             slot.ingest.shared.short.get() && !shortened
@@ -440,7 +440,7 @@ impl Source for MqttSource {
 
     fn completed(&mut self, epoch: Epoch) -> Result<()> {
         self.pressure.completed(self.slots.iter().map(Slot::owed).max().unwrap_or_default());
-        // The checkpoint that was under way may not include the message for which the job fails.
+        // The checkpoint that was in progress may not include the message that fails the job, so allow another request.
         self.asked = false;
         for slot in &mut self.slots {
             while let Some((_, position, floor)) = slot.snapshots.pop_front_if(|(of, ..)| *of <= epoch) {
@@ -473,7 +473,7 @@ impl Source for MqttSource {
 }
 
 impl Drop for MqttSource {
-    /// Stops all connections at the same time; dropping each slot then waits for its own.
+    /// Stops all connections at once; dropping each slot then waits for its own connection.
     fn drop(&mut self) {
         let forget = self.last.load(Ordering::Acquire);
         self.slots.iter().for_each(|slot| slot.ingest.shared.stop(forget));

@@ -1,4 +1,5 @@
-//! What sources and sinks say to a broker, and what they make of its answers. Against a real broker: `tests/mqtt.rs`.
+//! Tests of the packets that sources and sinks send to a mock broker, and how they handle its responses. Tests with a
+//! real broker are in `tests/mqtt.rs`.
 #![expect(clippy::disallowed_methods, reason = "a broker has its own clock; the tests wait for what it sends")]
 
 mod broker;
@@ -42,7 +43,7 @@ fn options(broker: &Broker, more: &[(&str, &str)]) -> Options {
     Options::new("t", all.collect())
 }
 
-/// Of job `job` on the worker with this directory for what connectors keep.
+/// A subtask context of job `job`, with this directory for durable connector data.
 fn at(job: &str, directory: Option<&Path>) -> Place {
     let durable = directory.map(|directory| directory.join(job).join("1"));
     Place { job: job.into(), durable, ..place() }
@@ -75,7 +76,7 @@ struct Came {
     failed: Option<Error>,
 }
 
-/// Polls until `enough` says so, or the source fails.
+/// Polls until `enough` returns true, or the source fails.
 fn read(source: &mut MqttSource, mut enough: impl FnMut(&mut MqttSource, &Came) -> bool) -> Came {
     let mut came = Came::default();
     let deadline = Instant::now() + PATIENCE;
@@ -108,7 +109,7 @@ fn checkpoint(source: &mut MqttSource, epoch: u64) -> Vec<u8> {
 }
 
 #[test]
-fn messages_that_are_no_rows_are_left_out_and_the_next_ones_are_read() {
+fn undecodable_messages_are_skipped_and_later_ones_read() {
     for kept in [false, true] {
         let (broker, directory) = (Broker::start(), tempfile::tempdir().unwrap());
         let place = Place { keeps_errors: kept, ..at("j", Some(directory.path())) };
@@ -132,11 +133,11 @@ fn messages_that_are_no_rows_are_left_out_and_the_next_ones_are_read() {
 
 #[test]
 fn full_disk_keeps_the_connection_and_nothing_comes_twice() {
-    // Messages go when all checkpoints that the job keeps have covered them, and two at least.
+    // Messages are deleted when all retained checkpoints, and at least two, have covered them.
     [(1, 2), (5, 5)].into_iter().for_each(|(retained, checkpoints)| fill_the_disk(retained, checkpoints));
 }
 
-/// `checkpoints`: so many make all the room that they can.
+/// `checkpoints`: the number of checkpoints after which no more space can be freed.
 fn fill_the_disk(retained: usize, checkpoints: u64) {
     let (broker, directory) = (Broker::start(), tempfile::tempdir().unwrap());
     let free = Arc::new(AtomicU64::new(1 << 30));
@@ -167,7 +168,7 @@ fn fill_the_disk(retained: usize, checkpoints: u64) {
     assert_eq!(counted(&source)[Counter::ConnectionErrors], 0);
 }
 
-/// Waits until people are told that the broker is away, or that it is back.
+/// Waits until the broker is reported as unreachable, or as reachable again.
 fn until_told(place: &Place, away: bool) -> Option<Obstacle> {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -191,7 +192,7 @@ fn hang_up(broker: &Broker, place: &Place) {
 }
 
 #[test]
-fn broker_that_hangs_up_is_an_obstacle_until_it_accepts_the_client_again() {
+fn disconnect_is_a_stall_reason_until_the_broker_accepts_again() {
     let (broker, directory) = (Broker::start(), tempfile::tempdir().unwrap());
     let reads = at("j", Some(directory.path()));
     let _source = source(&broker, &[], &reads, &[]).unwrap();
@@ -214,14 +215,14 @@ fn job_that_is_to_fail_for_a_message_does_so_once() {
     assert_eq!((came.ids, came.failed), (vec![1], None), "an empty message is nobody's fault");
     let position = checkpoint(&mut failing, 1);
     let error = read(&mut failing, |_, _| false).failed.expect("it is to fail").message;
-    assert!(error.contains("on topic `a`, 7 bytes `offline`, is no row"), "{error}");
+    assert!(error.contains("on topic `a`, 7 bytes `offline`, is not a valid row"), "{error}");
     drop(failing);
     let mut next = source(&broker, &strict, &place, &[position]).unwrap();
     assert_eq!(read(&mut next, |_, came| came.ids.len() == 1).ids, [2]);
 }
 
 #[test]
-fn session_that_nobody_can_resume_is_given_up_and_others_stay() {
+fn unresumable_session_is_deleted_and_others_stay() {
     for (version, last) in [("5", true), ("5", false), ("3.1.1", true), ("3.1.1", false)] {
         let broker = Broker::start();
         let place = at("j", None);
@@ -246,7 +247,7 @@ fn session_that_nobody_can_resume_is_given_up_and_others_stay() {
 }
 
 #[test]
-fn other_filters_take_over_with_the_first_checkpoint_and_go_again_without_one() {
+fn new_filters_replace_old_ones_only_after_a_checkpoint() {
     let (broker, directory) = (Broker::start(), tempfile::tempdir().unwrap());
     let place = at("j", Some(directory.path()));
     let mut old = source(&broker, &[], &place, &[]).unwrap();
@@ -257,7 +258,7 @@ fn other_filters_take_over_with_the_first_checkpoint_and_go_again_without_one() 
         let mut new = source(&broker, &[("topic", "b")], &place, std::slice::from_ref(&position)).unwrap();
         let mut client = broker.accept(true);
         assert_eq!(client.next(), Said::Subscribe(vec!["b".into()], vec![]));
-        // The broker has kept it for the old filter, which stays.
+        // The broker has stored this message for the old filter, which stays.
         let last = ids.len() as u16;
         client.publish((1, last, false), "a", &[], &format!("{{\"id\":{last}}}"));
         assert_eq!(read(&mut new, |_, came| came.ids.len() == ids.len()).ids, ids);
@@ -277,7 +278,7 @@ fn other_filters_take_over_with_the_first_checkpoint_and_go_again_without_one() 
 }
 
 #[test]
-fn savepoint_goes_on_with_the_session_on_the_same_worker_and_on_another() {
+fn savepoint_resumes_the_session_on_the_same_or_another_worker() {
     for same in [true, false] {
         let (broker, first, second) = (Broker::start(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let mut old = source(&broker, &[], &at("old", Some(first.path())), &[]).unwrap();
@@ -287,7 +288,7 @@ fn savepoint_goes_on_with_the_session_on_the_same_worker_and_on_another() {
         client.publish((1, 2, false), "a", &[], "{\"id\":2}");
         assert_eq!(client.next(), Said::Subscribe(vec!["a".into()], vec![]));
         assert_eq!([client.next(), client.next()], [Said::Ack(PUBACK, 1), Said::Ack(PUBACK, 2)]);
-        // The second one is acknowledged, and is in the log only.
+        // The second message is acknowledged, and is only in the log.
         old.stop();
         assert_eq!(read(&mut old, |source, _| source.is_dry()).ids, [2]);
         let savepoint = checkpoint(&mut old, 1);
@@ -310,7 +311,7 @@ fn savepoint_goes_on_with_the_session_on_the_same_worker_and_on_another() {
 }
 
 #[test]
-fn job_from_a_savepoint_that_is_killed_before_its_first_checkpoint_goes_on_with_its_own_log() {
+fn job_from_a_savepoint_killed_before_its_first_checkpoint_resumes_its_own_log() {
     let (broker, first, second) = (Broker::start(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut old = source(&broker, &[], &at("old", Some(first.path())), &[]).unwrap();
     let mut client = broker.accept(false);
@@ -329,7 +330,7 @@ fn job_from_a_savepoint_that_is_killed_before_its_first_checkpoint_goes_on_with_
         assert_eq!(read(&mut new, |_, came| came.ids.len() == ids.len()).ids, ids);
         drop((new, client));
     }
-    // The savepoint says nothing of another job's log.
+    // The savepoint does not refer to another job's log.
     let log = second.path().join("new").join("1");
     std::fs::create_dir_all(second.path().join("other")).unwrap();
     std::fs::rename(log, second.path().join("other").join("1")).unwrap();
@@ -351,14 +352,14 @@ fn job_that_was_stopped_before_its_first_message_starts_again() {
     client.publish((1, 1, false), "a", &[], "{\"id\":1}");
     assert_eq!(read(&mut again, |_, came| came.ids.len() == 1).ids, [1]);
     drop(again);
-    // On another worker nobody knows whether something came behind the checkpoint.
+    // On another worker it is unknown whether messages arrived after the checkpoint.
     let elsewhere = tempfile::tempdir().unwrap();
     let error = source(&broker, &[], &at("j", Some(elsewhere.path())), &[position]).err().expect("a gap").message;
     assert!(error.contains("from message 0 on, and there is none"), "{error}");
 }
 
 #[test]
-fn job_that_begins_anew_does_not_read_again_what_a_checkpoint_has_covered() {
+fn fresh_start_does_not_reread_checkpointed_messages() {
     let (broker, directory) = (Broker::start(), tempfile::tempdir().unwrap());
     let place = at("j", Some(directory.path()));
     for (pkid, ids) in [(1, vec![1]), (2, vec![1, 2]), (3, vec![3]), (4, vec![4])] {
@@ -397,7 +398,7 @@ fn message_of_qos_2_is_read_once_although_a_killed_broker_forgets_that_it_has_se
     let mut client = broker.accept(false);
     client.publish((2, 5, false), "a", &[], "{\"id\":1}");
     assert_eq!(read(&mut source, |_, came| came.ids.len() == 1).ids, [1]);
-    // It is started from its store, where the message has not been sent yet.
+    // The broker restarts from its store, where the message is not yet marked as sent.
     drop(client);
     let mut client = broker.accept(true);
     client.publish((2, 5, false), "a", &[], "{\"id\":1}");

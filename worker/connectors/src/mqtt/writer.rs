@@ -1,7 +1,7 @@
-//! The thread that writes the log: one chunk, one sync, one report. The next chunk fills up meanwhile.
+//! The thread that writes the ingest log: it writes and syncs one chunk at a time, and reports the result. The next
+//! chunk fills up meanwhile.
 //!
-//! If the log or the disk is full, the chunk waits. The connection stays open, and the broker keeps the messages
-//! without an acknowledgement.
+//! If the log or the disk is full, the chunk waits. The connection stays open, and the broker keeps the unacknowledged messages.
 
 use super::log::record::Outstanding;
 use super::log::{Appended, Log};
@@ -16,9 +16,9 @@ use std::sync::mpsc::Receiver;
 use tokio::sync::mpsc::Sender;
 
 pub enum Work {
-    /// A closed chunk, with the QoS 2 packet ids that are outstanding after it.
+    /// A sealed chunk, with the QoS 2 packet ids that are outstanding after it.
     Chunk(Vec<u8>, Outstanding),
-    /// The floor has risen.
+    /// The log's floor has risen, so old files may be deleted.
     Trim,
 }
 
@@ -30,8 +30,8 @@ pub enum Report {
     Lost { next: u64, outstanding: Outstanding },
 }
 
-/// Runs until the connection's thread ends. `name`: the slot, for log lines. `room`: free space of the disk. `disk`
-/// reports a full log or disk.
+/// Runs until the connection's thread ends. `name`: the slot, for log lines. `room`: the disk budget. `disk` reports a
+/// full log or disk.
 pub fn run<D: Disk>(
     name: &str,
     (mut log, room): (Log<D>, Room),
@@ -69,7 +69,7 @@ pub fn run<D: Disk>(
                             break;
                         }
                         Appended::Full => (ObstacleKind::Room, "its log is full ('ingest.log.max-size')".into()),
-                        // The log ends where it did before the chunk.
+                        // The failed write has left the log unchanged.
                         Appended::Failed(_, error) if error.kind() == ErrorKind::StorageFull => {
                             (ObstacleKind::Disk, room.shortage())
                         }
@@ -93,8 +93,8 @@ pub fn run<D: Disk>(
                 // Logged more and more rarely: a disk may be full for days, with a little space after each checkpoint.
                 if times_full.is_power_of_two() {
                     tracing::warn!(
-                        "{name}: {lack}; nothing is acknowledged until a checkpoint has covered its oldest messages, or others \
-                         have made room"
+                        "{name}: {lack}; nothing is acknowledged until a checkpoint has covered its oldest \
+                         messages, or space is freed elsewhere"
                     );
                 }
             }

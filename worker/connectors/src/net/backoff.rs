@@ -1,12 +1,12 @@
-//! How long to wait before the next attempt: twice as long each time, up to a bound, by a random share less, so that
-//! those who have failed together do not come back together. Pure: chance is an argument.
+//! Exponential backoff with jitter: the wait doubles with each failure up to a maximum, minus a random share, so that
+//! clients that failed together do not retry together. Pure: the random number is an argument.
 
 const FIRST_MS: u64 = 100;
-/// A job goes on so soon after its server is back.
+/// The maximum wait, which bounds how soon a job resumes after its server has recovered.
 const LONGEST_MS: u64 = 10_000;
 
-/// Milliseconds behind the n-th failure in a row, from 1: half of the step for sure, and `chance` (in 0..1) of the
-/// rest.
+/// Milliseconds to wait after the n-th consecutive failure, counted from 1: half of the step, plus the fraction
+/// `chance` (in 0..1) of the other half.
 pub fn wait_ms(failures: u32, chance: f64) -> u64 {
     let step = FIRST_MS.saturating_mul(1 << failures.saturating_sub(1).min(20)).min(LONGEST_MS);
     step / 2 + (step as f64 / 2.0 * chance) as u64
@@ -26,7 +26,7 @@ mod tests {
     }
 
     #[test]
-    fn half_of_a_step_is_sure_and_none_is_longer_than_the_longest() {
+    fn wait_is_between_half_a_step_and_the_maximum() {
         for failures in 0..200 {
             let (least, most) = (wait_ms(failures, 0.0), wait_ms(failures, 0.999_999));
             assert!(least >= FIRST_MS / 2 && most <= 2 * least && most <= LONGEST_MS, "{failures}: {least} {most}");

@@ -1,9 +1,9 @@
-//! Which addresses a statement may make this worker speak to. Checked where a name has been resolved, with the address
-//! that is then connected to, so that a name that changes its address between the two gains nothing.
+//! Decides which addresses a statement may make this worker connect to. The check runs after name resolution, on the
+//! address that is then connected to, so DNS rebinding gains nothing.
 //!
-//! Addresses by which a machine in a cloud asks who it is (and gets credentials) are never spoken to, nor is anything
-//! else that is link-local, multicast or no address at all. This machine and private networks are spoken to, since that
-//! is where a gateway's neighbours are, unless the worker runs with EDGEFLOW_DENY_PRIVATE_ADDRESSES=1.
+//! Cloud metadata services (which hand out credentials) are always denied, as is any other link-local, multicast or
+//! unspecified address. Loopback and private networks are allowed, because a gateway's neighbours are there, unless the
+//! worker runs with EDGEFLOW_DENY_PRIVATE_ADDRESSES=1.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -12,26 +12,26 @@ pub struct Guard {
     pub denies_private: bool,
 }
 
-/// Services of clouds that have addresses in ranges which are otherwise harmless.
+/// Cloud metadata services with addresses in ranges that are otherwise allowed.
 const METADATA_V4: [Ipv4Addr; 2] = [Ipv4Addr::new(100, 100, 100, 200), Ipv4Addr::new(168, 63, 129, 16)];
 const METADATA_V6: Ipv6Addr = Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254);
-/// Of another cloud all that it has there: metadata, credentials of containers.
+/// The prefix of another cloud's internal services: metadata and container credentials.
 const METADATA_V6_PREFIX: [u16; 2] = [0xfd00, 0xec2];
 
 impl Guard {
-    /// As the worker's environment says.
+    /// The guard that the worker's environment variable configures.
     pub fn of_process() -> Guard {
         let value = std::env::var("EDGEFLOW_DENY_PRIVATE_ADDRESSES").unwrap_or_default();
         Guard { denies_private: !matches!(value.trim(), "" | "0" | "false") }
     }
 
-    /// Whether an address that `host` has may be spoken to. Err: why not, for a person.
+    /// Checks whether the worker may connect to this address of `host`. Err: the reason, for the user.
     pub fn admit(self, host: &str, address: IpAddr) -> Result<(), String> {
         let refusal = |why| format!("'{host}' has the address {address}, which this worker does not speak to ({why})");
         self.check(address).map_err(refusal)
     }
 
-    /// Err: what the address is, that it is not spoken to.
+    /// Err: the kind of address, which is why it is denied.
     fn check(self, address: IpAddr) -> Result<(), &'static str> {
         match address {
             IpAddr::V4(v4) => self.check_v4(v4),
@@ -73,7 +73,7 @@ impl Guard {
     }
 }
 
-/// An IPv4 address in the clothes of IPv6: mapped, compatible, translated (NAT64), 6to4.
+/// The IPv4 address embedded in an IPv6 address: mapped, compatible, translated (NAT64) or 6to4.
 fn inner_v4(v6: Ipv6Addr) -> Option<Ipv4Addr> {
     let of = |high: u16, low: u16| Ipv4Addr::from((u32::from(high) << 16) | u32::from(low));
     match v6.segments() {
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_services_and_what_is_no_machine_are_never_spoken_to() {
+    fn metadata_services_and_non_unicast_addresses_are_always_denied() {
         for denies_private in [false, true] {
             for text in [
                 "169.254.169.254",
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_are_spoken_to_unless_that_is_denied() {
+    fn private_addresses_are_allowed_unless_denied() {
         for text in [
             "127.0.0.1",
             "127.9.9.9",
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_of_the_world_is_spoken_to() {
+    fn public_addresses_are_allowed() {
         for text in
             ["1.1.1.1", "172.32.0.1", "192.169.0.1", "100.128.0.1", "198.20.0.1", "2606:4700::1111", "64:ff9b::1.1.1.1"]
         {

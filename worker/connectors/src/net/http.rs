@@ -1,5 +1,5 @@
-//! The way to a web service: addresses that the guard admits, no redirects, no proxy (it would resolve names past the
-//! guard), bounds on time and on what is read.
+//! The HTTP client for web services: only addresses that the guard admits, no redirects, no proxy (it would resolve
+//! names past the guard), and limits on time and response size.
 
 use super::guard::Guard;
 use crate::error::{Code, Context, Error, Result};
@@ -9,8 +9,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// `idle`: connections that are kept for the next request; none where nobody drives them in between. `request`: of one
-/// attempt, its answer included.
+/// `idle`: connections kept for reuse; 0 if no runtime polls them between requests. `request`: the timeout of one
+/// attempt, including its response.
 pub fn client(guard: Guard, idle: usize, connect: Duration, request: Duration, table: &str) -> Result<Client> {
     let client = Client::builder()
         .redirect(redirect::Policy::none())
@@ -25,8 +25,8 @@ pub fn client(guard: Guard, idle: usize, connect: Duration, request: Duration, t
     client.build().unavailable(|| format!("table `{table}`: an HTTP client"))
 }
 
-/// An address with its secrets in it. Names are looked at when they are resolved; numbers are not resolved, so they are
-/// looked at here. Err: for a person, without the address.
+/// Parses a URL whose secrets are resolved. Host names are checked when they are resolved; IP literals are not
+/// resolved, so they are checked here. Err: a message for the user, without the URL.
 pub fn address(text: &str, guard: Guard) -> std::result::Result<Url, String> {
     let url = Url::parse(text.trim()).map_err(|error| error.to_string())?;
     if !matches!(url.scheme(), "http" | "https") {
@@ -42,7 +42,7 @@ pub fn address(text: &str, guard: Guard) -> std::result::Result<Url, String> {
     Ok(url)
 }
 
-/// Connects and sends nothing: a service may take any request for data.
+/// Connects and sends nothing, because a service might treat any request as data.
 pub async fn reach(url: &Url, guard: Guard) -> std::io::Result<()> {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     let found: Vec<_> = tokio::net::lookup_host((host, url.port_or_known_default().unwrap_or(80))).await?.collect();
@@ -50,7 +50,7 @@ pub async fn reach(url: &Url, guard: Guard) -> std::io::Result<()> {
     tokio::net::TcpStream::connect(&found[..]).await.map(drop)
 }
 
-/// Appends text as part of an address: RFC 3986's unreserved characters stay, the others are percent-encoded.
+/// Appends a string as part of a URL: RFC 3986's unreserved characters stay, and the others are percent-encoded.
 pub fn escape(text: &str, into: &mut String) {
     for b in text.bytes() {
         match b {
@@ -60,38 +60,38 @@ pub fn escape(text: &str, into: &mut String) {
     }
 }
 
-/// The same request may be answered otherwise later.
+/// Whether a request with this response status may succeed when retried.
 pub fn passes(status: StatusCode) -> bool {
     matches!(status.as_u16(), 408 | 425 | 429 | 500..=599)
 }
 
-/// What the status of an answer to `GET` says of its body.
+/// The kind of body that a `GET` response has, according to its status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// It is what was asked for.
+    /// The body is the requested resource.
     Whole,
-    /// It is empty, because there is nothing.
+    /// The body is empty, because there is no content.
     Empty,
-    /// It is not there yet: 202.
+    /// The resource is not ready yet: 202.
     Later,
-    /// The request has failed, or the body is a part of what was asked for.
+    /// The request has failed, or the body is only part of the resource.
     Other,
 }
 
-/// By RFC 9110: a proxy may have changed a whole answer (203), and a 2xx that the client does not know counts as 200.
+/// Follows RFC 9110: 203 is a complete response that a proxy may have changed, and an unknown 2xx counts as 200.
 pub fn body_of(status: StatusCode) -> Body {
     match status.as_u16() {
         204 | 205 => Body::Empty,
         202 => Body::Later,
-        // Of a range, of several resources (WebDAV), and a difference: nobody asks for these.
+        // A range, several resources (WebDAV), or a delta. None of these is ever requested.
         206..=208 | 226 => Body::Other,
         200..=299 => Body::Whole,
         _ => Body::Other,
     }
 }
 
-/// Why there was no answer, without the address, which may hold a secret. [`Code::Invalid`]: the guard does not admit
-/// the service; else it may be otherwise later.
+/// The error of a request without a response. It omits the URL, which may hold a secret. [`Code::Invalid`]: the guard
+/// denies the service; otherwise a retry may succeed.
 pub fn failed(error: reqwest::Error) -> Error {
     let error = error.without_url();
     let code = if chain(&error).any(|cause| cause.is::<Denied>()) { Code::Invalid } else { Code::Unavailable };
@@ -104,7 +104,7 @@ fn chain<'a>(
     std::iter::successors(Some(error), |error| error.source())
 }
 
-/// An answer's whole body; None: it has more than `limit` bytes.
+/// Reads the whole response body. None: it has more than `limit` bytes.
 pub async fn body(mut response: Response, limit: usize) -> Result<Option<Vec<u8>>> {
     let mut body = Vec::new();
     while let Some(part) = response.chunk().await.map_err(failed)? {
@@ -116,7 +116,7 @@ pub async fn body(mut response: Response, limit: usize) -> Result<Option<Vec<u8>
     Ok(Some(body))
 }
 
-/// Resolves names as the system does, and gives only addresses that may be spoken to.
+/// Resolves names with the system resolver, and fails if the guard denies an address.
 struct Guarded(Guard);
 
 #[derive(Debug, thiserror::Error)]
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_appended_is_one_part_of_an_address() {
+    fn escaped_text_stays_one_part_of_a_url() {
         let mut text = "http://h/".to_owned();
         escape("a/b?c=d&e#f%-._~ ä", &mut text);
         assert_eq!(text, "http://h/a%2Fb%3Fc%3Dd%26e%23f%25-._~%20%C3%A4");

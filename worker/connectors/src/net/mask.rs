@@ -1,11 +1,11 @@
-//! What a server or a library says may repeat what it was told. Secrets are taken out before anybody sees it.
+//! Messages from a server or a library may echo what was sent to it, so secrets are masked before they are shown.
 
 use crate::secrets::Hidden;
 
-/// Characters of a server's words that are passed on.
+/// Maximum number of characters shown of a server's message.
 const SHOWN_MAX: usize = 300;
 
-/// Neither Debug nor Display: it holds them.
+/// Masks secrets in messages. It implements neither `Debug` nor `Display`, because it holds the secrets.
 #[derive(Clone, Default)]
 pub struct Masks(Hidden);
 
@@ -14,7 +14,7 @@ impl Masks {
         Masks(Hidden::new(secrets))
     }
 
-    /// One line of bounded length without secrets.
+    /// Returns the message as one line of bounded length, without secrets.
     pub fn hide(&self, text: &str) -> String {
         let text = self.0.hide(text);
         let plain = |c: char| if c.is_control() { ' ' } else { c };

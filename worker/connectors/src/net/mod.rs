@@ -1,6 +1,5 @@
-//! What connectors have in common that speak to servers: `guard` says which addresses may be spoken to, `http` and
-//! `redis` are the one way there, `backoff` and `retry` say when to try again, `mask` keeps secrets out of what people
-//! read.
+//! Shared code of connectors that connect to servers: `guard` decides which addresses are allowed, `http` and `redis`
+//! open the connections, `backoff` and `retry` decide when to retry, and `mask` keeps secrets out of messages.
 
 pub(super) mod backoff;
 #[cfg(any(feature = "redis", feature = "http", feature = "schema-registry"))]

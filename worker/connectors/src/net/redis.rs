@@ -1,5 +1,5 @@
-//! The way to one Redis server: addresses that the guard admits, who we are there, bounds on time; and what its errors
-//! mean: what passes by itself, and what does not.
+//! Connects to one Redis server, with the address guard, authentication and timeouts, and classifies its errors as
+//! temporary or permanent.
 
 use super::guard::Guard;
 use super::mask::Masks;
@@ -17,17 +17,17 @@ use redis::{
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
-/// Everything that a connection needs, secrets still by name: a rotated one is taken with the next connection.
+/// Opens connections to a Redis server. Secrets are resolved for each connection, so that it uses rotated ones.
 pub struct Dialler {
     server: RedisServer,
     secrets: Secrets,
     guard: Guard,
-    /// Secrets of the connection.
+    /// Masks the secrets of the current connection.
     masks: Masks,
 }
 
 impl Dialler {
-    /// Does not connect. Its secrets must be there.
+    /// Creates the dialler without connecting. Fails if a secret is missing.
     pub fn new(server: &RedisServer, place: &Place) -> Result<Dialler> {
         let dialler = Dialler {
             server: server.clone(),
@@ -44,7 +44,7 @@ impl Dialler {
         Ok((reveal(&self.server.username)?, reveal(&self.server.password)?))
     }
 
-    /// What is said, without secrets, and of which server.
+    /// Prefixes a message with the server, and masks its secrets.
     pub fn tell(&self, what: impl std::fmt::Display) -> String {
         format!("redis '{}': {}", self.server.describe(), self.masks.hide(&what.to_string()))
     }
@@ -58,7 +58,7 @@ impl Dialler {
     }
 
     pub fn connect(&mut self) -> std::result::Result<Connection, Trouble> {
-        // A secret that is being replaced may be away for a moment.
+        // A secret that is being rotated may be missing for a moment.
         let (username, password) = self.identity().map_err(|error| self.later(error))?;
         self.masks = Masks::new(password.iter().map(|password| password.expose().to_owned()));
         let RedisServer { host, port, database, tls, .. } = &self.server;
@@ -76,8 +76,8 @@ impl Dialler {
         }
         let targets: Vec<ConnectionAddr> = if *tls {
             provide_crypto();
-            // By its name, which its certificate must have. The library resolves it once more; who has changed the
-            // address meanwhile does not have the certificate.
+            // Connect by name, which the certificate must match. The library resolves the name again, but a host that
+            // has taken over the address meanwhile does not have the certificate.
             vec![ConnectionAddr::TcpTls { host: host.clone(), port: *port, insecure: false, tls_params: None }]
         } else {
             found.iter().map(|address| ConnectionAddr::Tcp(address.ip().to_string(), *port)).collect()
@@ -106,8 +106,8 @@ impl Dialler {
         Ok(connection)
     }
 
-    /// What kept a connection from being made, or a command from being done. The connection is of no use any more: it
-    /// may hold half an answer, and where the server is busy another way may lead to one that is not.
+    /// Classifies the error of a connection or a command. The connection must not be reused: it may hold half a
+    /// response, and a new one may reach a server that is not busy.
     pub fn sort(&self, error: &RedisError) -> Trouble {
         match error.kind() {
             ErrorKind::AuthenticationFailed => {
@@ -123,7 +123,7 @@ impl Dialler {
     }
 }
 
-/// A server's error: `WRONGTYPE Operation against …`.
+/// An error reply of a Redis server, like `WRONGTYPE Operation against …`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     code: String,
@@ -137,7 +137,7 @@ impl From<&ServerError> for Refusal {
 }
 
 impl From<&RedisError> for Refusal {
-    /// Of several commands that were sent together, the first that is refused.
+    /// For a pipeline, uses the first command that was refused.
     fn from(error: &RedisError) -> Refusal {
         match error.clone().into_server_errors().as_deref() {
             Some([(_, first), ..]) => Refusal::from(first),
@@ -150,7 +150,7 @@ impl From<&RedisError> for Refusal {
 }
 
 impl Refusal {
-    /// By itself, when the server has loaded its data, found its primary, saved its snapshot.
+    /// Whether the error is temporary: it ends when the server has loaded its data, found its primary or saved its snapshot.
     pub fn passes(&self) -> bool {
         matches!(
             self.code.as_str(),
@@ -158,7 +158,8 @@ impl Refusal {
         )
     }
 
-    /// Who has to act: full memory is the server's affair and may be another's fault, the rest is the statement's.
+    /// The error code. Out of memory is the server's problem, possibly caused by another client; all other errors are
+    /// the statement's fault.
     pub fn code(&self) -> Code {
         if self.code == "OOM" { Code::Unavailable } else { Code::Invalid }
     }
@@ -172,13 +173,13 @@ impl std::fmt::Display for Refusal {
                 f.write_str("; a Redis Cluster is not supported, expected a single server")
             }
             "NOAUTH" | "NOPERM" | "WRONGPASS" => f.write_str("; expected a 'username' and 'password' that may do this"),
-            "WRONGTYPE" => f.write_str("; expected a 'key.prefix' under which nobody else writes"),
+            "WRONGTYPE" => f.write_str("; expected a 'key.prefix' under which no other client writes"),
             _ => Ok(()),
         }
     }
 }
 
-/// Once for the process; another's choice stays.
+/// Installs the process-wide TLS crypto provider, unless one is already installed.
 fn provide_crypto() {
     let _ = rustls::crypto::ring::default_provider().install_default();
 }
@@ -189,7 +190,7 @@ mod tests {
     use redis::make_extension_error;
 
     #[test]
-    fn errors_of_the_server_are_told_by_its_own_words() {
+    fn server_errors_are_reported_verbatim() {
         let of = |code: &str, text: &str| Refusal::from(&make_extension_error(code.into(), Some(text.into())));
         let busy = of("BUSY", "Redis is busy running a script");
         assert!(busy.passes());

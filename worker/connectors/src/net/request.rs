@@ -1,4 +1,4 @@
-//! What a table's requests carry besides their address, and what an answer says about the next one.
+//! HTTP headers: adds a table's headers to its requests, and reads `Retry-After` from responses.
 
 use crate::error::{Error, Result};
 use crate::secrets::Secrets;
@@ -6,8 +6,8 @@ use chrono::{DateTime, NaiveDateTime, Utc};
 use ef_proto::secret::Template;
 use reqwest::header::{DATE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
 
-/// Puts a table's headers among those of a request, with their secrets, and says what must not be told of them. `wrong`
-/// says whose headers they are.
+/// Adds a table's headers, with their secrets resolved, to a request, and returns the values to mask in messages.
+/// `wrong` builds an error that names the table.
 pub fn add_headers(
     headers: &mut HeaderMap,
     given: &[(String, Template)],
@@ -17,13 +17,13 @@ pub fn add_headers(
     let mut told = Vec::new();
     for (name, template) in given {
         let value = secrets.reveal(template)?;
-        // Its errors do not repeat the value.
+        // These errors do not quote the value.
         let header = HeaderName::from_bytes(name.as_bytes()).map_err(|e| wrong(&format!("header '{name}': {e}")))?;
         let mut text = HeaderValue::from_str(value.expose()).map_err(|e| wrong(&format!("header '{name}': {e}")))?;
         text.set_sensitive(true);
         headers.insert(header, text);
         if template.is_reference() {
-            // Without `Bearer`: what is told may be the token alone.
+            // Also mask the value without `Bearer`: a message may echo the token alone.
             let bare = value.expose().rsplit(' ').next().unwrap_or_default();
             told.extend([value.expose().to_owned(), bare.to_owned()]);
         }
@@ -31,14 +31,15 @@ pub fn add_headers(
     Ok(told)
 }
 
-/// How long the service wants to be left alone.
-#[expect(clippy::disallowed_methods, reason = "a service without a clock tells times of ours")]
+/// The delay that the service requests with `Retry-After`.
+#[expect(clippy::disallowed_methods, reason = "without a Date header the service's times refer to our clock")]
 pub fn retry_after_ms(headers: &HeaderMap) -> Option<u64> {
     let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
     after_ms(text(RETRY_AFTER)?, text(DATE), Utc::now())
 }
 
-/// Seconds, or a date: then as far from the service's own, whose clock need not be ours; from `now` if it has none.
+/// Parses seconds or a date. A date is measured from the response's own `date`, because the clocks may differ, or from
+/// `now` if there is none.
 fn after_ms(text: &str, date: Option<&str>, now: DateTime<Utc>) -> Option<u64> {
     let text = text.trim();
     if let Ok(seconds) = text.parse::<u64>() {
@@ -48,7 +49,7 @@ fn after_ms(text: &str, date: Option<&str>, now: DateTime<Utc>) -> Option<u64> {
     Some(u64::try_from(after.num_milliseconds()).unwrap_or(0))
 }
 
-/// In each of the three forms that HTTP has had.
+/// Parses a date in any of the three formats that HTTP has had.
 fn instant(text: &str) -> Option<DateTime<Utc>> {
     let text = text.trim();
     if let Ok(instant) = DateTime::parse_from_rfc2822(text) {
@@ -63,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn services_say_when_in_seconds_or_by_a_date_of_their_own_clock() {
+    fn retry_after_is_seconds_or_a_date_on_the_services_clock() {
         let date = Some("Sun, 06 Nov 1994 08:49:37 GMT");
         let now = instant("Sun, 06 Nov 1994 08:50:00 GMT").expect("a date");
         for (text, date, expected) in [

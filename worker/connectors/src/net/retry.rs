@@ -1,5 +1,5 @@
-//! When to try again: as `backoff` says, not before the server wants it, and at most so often. No clock and no chance
-//! of its own.
+//! Decides when to retry: after the delay from `backoff`, not before the server requests, and up to a maximum number of
+//! times. No clock and no randomness of its own.
 
 use super::backoff::wait_ms;
 use crate::Place;
@@ -8,34 +8,34 @@ use ef_proto::keys::hash_bytes;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-/// The longest that a server can make us wait with one answer.
+/// The longest delay that a server can request with one response.
 const AFTER_MAX_MS: u64 = 5 * 60_000;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Policy {
-    /// Attempts after the first that fails. None: for ever.
+    /// Maximum retries after the first failed attempt. None: unlimited.
     pub retries_max: Option<u32>,
 }
 
-/// Why something is not done. Texts hold no secrets.
+/// A failed attempt, temporary or permanent. Its messages contain no secrets.
 #[derive(Debug)]
 #[cfg_attr(
     not(any(feature = "redis", feature = "postgres")),
     expect(dead_code, reason = "others sort answers of HTTP")
 )]
 pub enum Trouble {
-    /// It may be, later.
+    /// A temporary error: a retry may succeed.
     Later(String),
     Never(Error),
 }
 
-/// For the waits of a subtask: those that have failed together do not come back together.
+/// The random generator for a subtask's backoff jitter, so that subtasks that failed together do not retry together.
 pub fn chance(place: &Place) -> SmallRng {
     let seed = format!("{}/{}/{}/{}", place.job, place.operator, place.index, place.incarnation);
     SmallRng::seed_from_u64(hash_bytes(seed.as_bytes()))
 }
 
-/// The attempts at one thing.
+/// Counts the failed attempts of one operation.
 #[derive(Debug)]
 pub struct Attempts {
     policy: Policy,
@@ -47,8 +47,8 @@ impl Attempts {
         Attempts { policy, failures: 0 }
     }
 
-    /// One more has failed. Milliseconds until the next; None: there is none. `after_ms`: not before, as the server
-    /// says.
+    /// Records a failure, and returns the milliseconds until the next attempt; None: no retries are left. `after_ms`:
+    /// the minimum delay that the server has requested.
     pub fn failed(&mut self, after_ms: Option<u64>, chance: f64) -> Option<u64> {
         self.failures = self.failures.saturating_add(1);
         if self.policy.retries_max.is_some_and(|max| self.failures > max) {
@@ -57,7 +57,7 @@ impl Attempts {
         Some(wait_ms(self.failures, chance).max(after_ms.unwrap_or(0).min(AFTER_MAX_MS)))
     }
 
-    /// The 1st, 2nd, 4th, 8th … failure is worth a line in the log.
+    /// Whether to log this failure: only the 1st, 2nd, 4th, 8th … are logged.
     #[cfg(any(feature = "redis", feature = "http"))]
     pub fn is_told(&self) -> bool {
         self.failures.is_power_of_two()
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_retries_and_no_more() {
+    fn retries_are_limited() {
         let mut attempts = Attempts::new(Policy { retries_max: Some(2) });
         let waits: Vec<_> = (0..3).map(|_| attempts.failed(None, 0.0).is_some()).collect();
         assert_eq!(waits, [true, true, false]);
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     #[cfg(any(feature = "redis", feature = "http"))]
-    fn the_log_hears_less_and_less() {
+    fn failures_are_logged_at_growing_intervals() {
         let mut attempts = Attempts::new(Policy { retries_max: None });
         let told: Vec<u32> = (1..=20)
             .filter(|_| {

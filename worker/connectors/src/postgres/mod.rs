@@ -1,6 +1,6 @@
 //! `'connector' = 'postgres'`: tables in PostgreSQL and TimescaleDB, read, written and looked up.
 //!
-//! `options` is what the planner needs: every build has it. `run` opens the tables and needs the client library.
+//! `options` is needed by the planner, so every build has it. `run` opens the tables and needs the client library.
 
 mod name;
 mod options;
@@ -20,7 +20,7 @@ use ef_proto::connector::{Changelog, Format, Guarantee, Json, OptionError, Optio
 use ef_proto::{plan, schema::Schema};
 use options::{ALL, Settings};
 
-/// One connector with two names.
+/// The PostgreSQL connector, registered under two names.
 pub struct Postgres(About);
 
 const USES: &[Use] = &[Use::Read, Use::Written, Use::LookedUp];
@@ -33,7 +33,7 @@ pub static POSTGRES: Postgres = Postgres(About {
     metadata: &[],
 });
 
-/// Tables that were declared for Flink.
+/// The alias `jdbc`, for tables that were declared for Flink.
 pub static JDBC: Postgres = Postgres(About {
     name: "jdbc",
     help: "The same as 'postgres', for tables that were declared for Flink.",

@@ -1,13 +1,13 @@
-//! Names of tables and columns in SQL: always quoted, so that a name stays a name.
+//! Table and column names in SQL. They are always quoted, so that a name is never parsed as SQL.
 
 use std::fmt;
 
-/// A quoted name.
+/// Quotes an identifier.
 pub fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// A table, with its schema where one is given. Displayed, it is quoted.
+/// A table name, with its schema if one is given. `Display` quotes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableName {
     pub schema: Option<String>,
@@ -15,7 +15,7 @@ pub struct TableName {
 }
 
 impl TableName {
-    /// `readings`, `plant.readings` or `"my schema"."my.table"`. Letters keep their case.
+    /// Parses `readings`, `plant.readings` or `"my schema"."my.table"`. Case is preserved.
     pub fn parse(text: &str) -> Option<TableName> {
         let (first, rest) = part(text)?;
         if rest.is_empty() {
@@ -31,7 +31,7 @@ impl TableName {
     }
 }
 
-/// The first name, and what is behind it.
+/// Splits off the first identifier, and returns it with the rest.
 fn part(text: &str) -> Option<(String, &str)> {
     let Some(mut rest) = text.strip_prefix('"') else {
         let end = text.find('.').unwrap_or(text.len());

@@ -11,61 +11,74 @@ const URL: Opt = Opt::new(
     "an address like 'postgresql://host:5432/database'",
     "The server and its database. With `?sslmode=verify-full` the connection is encrypted.",
 );
-const TABLE: Opt = Opt::new("table-name", "a name like 'readings' or 'plant.readings'", "The table, as it is written.");
+const TABLE: Opt =
+    Opt::new("table-name", "a name like 'readings' or 'plant.readings'", "The name of the table; case is preserved.");
 const USERNAME: Opt = Opt::new("username", "a name", "The role that reads and writes.");
 const PASSWORD: Opt = Opt::new("password", "'${secret:name}'", "Its password.");
-const CA: Opt =
-    Opt::new("tls.ca.pem", "PEM text", "The certificates that the server's is checked with. Else the system's.");
+const CA: Opt = Opt::new(
+    "tls.ca.pem",
+    "PEM text",
+    "The certificates against which the server's is verified; by default the system's.",
+);
 const CONNECT: Opt =
-    Opt::new("connect.timeout", "a duration like '5 s'", "A connection is given up after this time.").or("10 s");
+    Opt::new("connect.timeout", "a duration like '5 s'", "Timeout for establishing a connection.").or("10 s");
 const COMMAND: Opt =
-    Opt::new("command.timeout", "a duration like '30 s'", "A server that is silent for so long is given up.")
-        .or("60 s");
-const DRIVER: Opt = Opt::new("driver", "anything", "Without a meaning here; tables of Flink may have it.");
-const FLUSH_ROWS: Opt =
-    Opt::new("sink.buffer-flush.max-rows", "a whole number greater than 0", "So many rows are written together.")
-        .or("5000");
-const FLUSH_BYTES: Opt =
-    Opt::new("sink.buffer-flush.max-bytes", "a size like '1 mb'", "Or rows of so many bytes, if they are fewer.")
-        .or("1 mb");
+    Opt::new("command.timeout", "a duration like '30 s'", "Timeout for a server that does not respond.").or("60 s");
+const DRIVER: Opt = Opt::new("driver", "anything", "Ignored; accepted because tables of Flink may have it.");
+const FLUSH_ROWS: Opt = Opt::new(
+    "sink.buffer-flush.max-rows",
+    "an integer greater than 0",
+    "Buffered rows are written when there are this many.",
+)
+.or("5000");
+const FLUSH_BYTES: Opt = Opt::new(
+    "sink.buffer-flush.max-bytes",
+    "a size like '1 mb'",
+    "Buffered rows are written when they reach this size.",
+)
+.or("1 mb");
 const FLUSH_MS: Opt = Opt::new(
     "sink.buffer-flush.interval",
     "a duration like '1 s'",
-    "Or those that have come within this time. 0 leaves it to the other limits and to checkpoints.",
+    "Buffered rows are written after this time. With 0, only the other limits and checkpoints apply.",
 )
 .or("1 s");
 const GUARANTEE: Opt = Opt::new(
     "sink.delivery-guarantee",
     "'at-least-once' or 'exactly-once'",
-    "With `exactly-once` rows are written when their checkpoint has completed, in one transaction with a mark.",
+    "With `exactly-once` rows are written when their checkpoint has completed, in one transaction with a \
+     commit mark.",
 )
 .or("at-least-once");
-const MARKS: Opt =
-    Opt::new("sink.marks-table", "the name of a table", "Where those marks are, in the schema of the table.")
-        .or("edgeflow_marks");
+const MARKS: Opt = Opt::new(
+    "sink.marks-table",
+    "the name of a table",
+    "The table that holds the commit marks, in the schema of the written table.",
+)
+.or("edgeflow_marks");
 const RETRIES: Opt = Opt::new(
     "sink.max-retries",
-    "a whole number, or nothing to try for ever",
-    "Attempts to write a batch after the first, while the server is away.",
+    "an integer, or nothing to retry forever",
+    "How often writing a batch is retried while the server is unreachable.",
 );
 const SCAN_COLUMN: Opt = Opt::new(
     "scan.column",
     "the name of a column",
-    "A column that grows with every new row: rows are read in its order. Else the first of the PRIMARY KEY.",
+    "A column that grows with every new row: rows are read in its order. By default the first of the PRIMARY KEY.",
 );
 const SCAN_INTERVAL: Opt = Opt::new(
     "scan.interval",
     "a duration like '1 s'",
-    "New rows are looked for so often. Without it the table is read once.",
+    "How often the table is polled for new rows. Without it the table is read once.",
 );
 const SCAN_DELAY: Opt = Opt::new(
     "scan.delay",
     "a duration like '10 s'",
-    "New rows are read so much later, for transactions that commit theirs out of order.",
+    "New rows are read after this delay, for transactions that commit out of order.",
 )
 .or("0 s");
 const FETCH: Opt =
-    Opt::new("scan.fetch-size", "a whole number greater than 0", "So many rows are fetched at a time.").or("5000");
+    Opt::new("scan.fetch-size", "an integer greater than 0", "Number of rows that are fetched at a time.").or("5000");
 
 pub const ALL: &[&Opt] = &[
     &URL,
@@ -107,7 +120,7 @@ pub struct Server {
     pub username: Option<Template>,
     pub password: Option<Template>,
     pub connect_timeout_ms: u64,
-    /// The longest silence while an answer is awaited.
+    /// Maximum time without data while a response is awaited.
     pub command_timeout_ms: u64,
 }
 
@@ -116,7 +129,7 @@ pub struct Server {
 pub struct SinkSettings {
     pub flush_rows: usize,
     pub flush_bytes: usize,
-    /// 0: not by time.
+    /// Flush interval. 0: rows are not flushed by time.
     pub flush_interval_ms: u64,
     pub exactly_once: bool,
     pub marks: TableName,
@@ -127,7 +140,7 @@ pub struct SinkSettings {
 #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "nothing is opened without the client library"))]
 pub struct ScanSettings {
     column: Option<String>,
-    /// None: the table is read once.
+    /// Poll interval. None: the table is read once.
     pub interval_ms: Option<u64>,
     pub delay_ms: u64,
     pub fetch_rows: usize,
@@ -165,19 +178,19 @@ impl Settings {
         Ok(Settings { server, table: name, sink, scan })
     }
 
-    /// The column by which the table is read.
+    /// The column in whose order the table is read.
     pub fn scan_column(&self, table: &Table<'_>, options: &Options) -> Result<String, OptionError> {
         let found = self.scan.column.as_ref().or(table.primary_key.first());
         let what = "option 'scan.column' is missing, expected a column that grows with every new row, or a PRIMARY KEY";
         found.cloned().ok_or_else(|| options.error(SCAN_COLUMN.name, what.into()))
     }
 
-    /// For people.
+    /// Describes the server and the table for users.
     pub fn describe(&self) -> String {
         format!("{} {}", self.server.describe(), self.table)
     }
 
-    /// A server may move, its database stays.
+    /// Identifies the table by database and name, without the host, because a server may move.
     pub fn identity(&self) -> String {
         format!("{} {}", self.server.database, self.table)
     }
@@ -194,7 +207,7 @@ fn has_counterpart(ty: &DataType) -> bool {
 impl Server {
     fn parse(options: &mut Options) -> Result<Server, OptionError> {
         let url = URL.text(options)?;
-        // What stands before an `@` may be a password, and is not repeated.
+        // The part before an `@` may be a password, so the error does not quote the URL.
         if url.contains('@') || url.contains("password=") {
             let what = "option 'url': found a user in it, expected 'username' and 'password' = '${secret:name}'";
             return Err(options.error(URL.name, what.into()));
@@ -228,7 +241,7 @@ impl Server {
     }
 }
 
-/// Host, port, database, and whether TLS is spoken. The certificate is checked with each `sslmode` that encrypts.
+/// Parses host, port, database, and whether TLS is used. The certificate is verified with every `sslmode` that encrypts.
 fn address(url: &str) -> Option<(String, u16, String, bool)> {
     let url = url.strip_prefix("jdbc:").unwrap_or(url);
     let rest = url.strip_prefix("postgresql://").or(url.strip_prefix("postgres://"))?;

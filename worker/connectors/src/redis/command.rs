@@ -1,7 +1,7 @@
-//! Redis's protocol as far as it is written: a command is an array of byte strings. And read back as far as an error
-//! message needs it.
+//! Encodes commands in the Redis protocol (RESP), where a command is an array of byte strings. They are parsed back
+//! only as far as an error message needs.
 
-/// Appends the head of a command of so many words.
+/// Appends the header of a command with this many words.
 pub fn begin(out: &mut Vec<u8>, words: usize) {
     number(out, b'*', words);
 }
@@ -18,7 +18,7 @@ fn number(out: &mut Vec<u8>, sign: u8, value: usize) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// The name and the key (its second word) of the command at a position, of those that were written here.
+/// The name and the key (second word) of the command at this index, among commands that this module has encoded.
 pub fn nth(mut commands: &[u8], position: usize) -> Option<(String, String)> {
     for at in 0..=position {
         let words = take_number(&mut commands, b'*')?;

@@ -1,10 +1,10 @@
-//! Batches that are written only when their checkpoint is recorded (`'sink.delivery-guarantee' = 'exactly-once'`): until
-//! then they are part of it.
+//! Batches that are written only when their checkpoint has completed (`'sink.delivery-guarantee' = 'exactly-once'`).
+//! Until then they are part of the checkpoint.
 //!
-//! A job that goes on from a checkpoint need not come by the same intermediate results again: rows come in other batches,
-//! and of several updates of a key in one batch only the last leaves it. A key that was written before the crash, and
-//! that the second run never passes through, would stay. What is written here has no such keys: it is what the recorded
-//! checkpoint says, and writing it twice leaves what writing it once leaves.
+//! A job that resumes from a checkpoint need not produce the same intermediate results again: rows arrive in different
+//! batches, and of several updates of a key in one batch only the last is emitted. A key that was written before the
+//! crash, and that the second run never produces, would remain. Writing only completed checkpoints avoids such keys,
+//! and writing a batch twice has the same effect as writing it once.
 
 use super::pending::Batch;
 use crate::error::{Context, Error, Result};
@@ -13,10 +13,10 @@ use ef_proto::connector::RedisSink;
 use ef_proto::ids::Epoch;
 use std::io::Read;
 
-/// Of commands between two checkpoints, for one subtask: they are in memory.
+/// Maximum bytes of commands that one subtask holds in memory between two checkpoints.
 pub const HELD_BYTES_MAX: usize = 64 << 20;
 
-/// Of them in the checkpoint, compressed: they travel in one message.
+/// Maximum compressed size of the commands in a checkpoint, because they are sent in one message.
 const BLOB_BYTES_MAX: usize = 3 << 20;
 
 const VERSION: u8 = 1;
@@ -37,14 +37,14 @@ impl Epochs {
         self.held.iter().map(|(_, batch)| batch.commands.len()).sum()
     }
 
-    /// What may be written now that `epoch` is recorded, in order.
+    /// Takes the batches that may be written now that `epoch` has completed, in order.
     pub fn due(&mut self, epoch: Epoch) -> Vec<Batch> {
         let (due, held) = std::mem::take(&mut self.held).into_iter().partition(|(of, _)| *of <= epoch.0);
         self.held = held;
         due.into_iter().map(|(_, batch): (u64, Batch)| batch).collect()
     }
 
-    /// For the checkpoint; empty when nothing is held.
+    /// Encodes the held batches for the checkpoint; empty if there are none.
     pub fn encode(&self, table: &str) -> Result<Vec<u8>> {
         if self.held.is_empty() {
             return Ok(Vec::new());
@@ -57,14 +57,14 @@ impl Epochs {
             plain.extend_from_slice(&batch.commands);
         }
         let packed =
-            zstd::stream::encode_all(&plain[..], 1).internal(|| "a checkpoint's rows do not compress".into())?;
+            zstd::stream::encode_all(&plain[..], 1).internal(|| "a checkpoint's rows cannot be compressed".into())?;
         if packed.len() > BLOB_BYTES_MAX {
             return Err(too_much(table, packed.len(), BLOB_BYTES_MAX));
         }
         Ok([&[VERSION][..], &packed].concat())
     }
 
-    /// The batches of a checkpoint's part, in order.
+    /// Decodes the batches of one subtask's checkpointed state, in order.
     pub fn decode(blob: &[u8]) -> Result<Vec<Batch>> {
         let damaged = || Error::corrupt("the checkpoint's rows for Redis do not read back".to_owned());
         let Some((version, packed)) = blob.split_first() else { return Ok(Vec::new()) };
@@ -73,7 +73,7 @@ impl Epochs {
         }
         let mut plain = Vec::new();
         let unpacked = zstd::stream::read::Decoder::new(packed).map_err(|_| damaged())?;
-        // Several epochs may be held, each of at most so much.
+        // Several epochs may be held, each of at most `HELD_BYTES_MAX`.
         let limit = 4 * HELD_BYTES_MAX as u64;
         let read = unpacked.take(limit + 1).read_to_end(&mut plain).map_err(|_| damaged())?;
         if read as u64 > limit {
@@ -101,7 +101,7 @@ pub fn too_much(table: &str, bytes: usize, limit: usize) -> Error {
     ))
 }
 
-/// Whether rows wait for their checkpoint.
+/// Whether rows are written only after their checkpoint has completed.
 pub fn waits(options: &RedisSink) -> bool {
     options.exactly_once && options.mode.upserts()
 }
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn more_than_a_message_holds_is_an_error_that_says_what_to_do() {
+    fn oversized_checkpoint_is_an_error_with_a_remedy() {
         let mut bits = 1u64;
         let noise = std::iter::repeat_with(|| {
             bits ^= bits << 13;

@@ -1,13 +1,13 @@
-//! `'connector' = 'redis'`: rows as strings, hashes, stream entries or messages.
+//! `'connector' = 'redis'`: writes rows as strings, hashes, stream entries or messages.
 //!
-//! Each subtask has one connection and sends batches of commands down it, each answered before the next is sent.
-//! Strings and hashes are upserts: all rows of a key come to one subtask (the planner sees to that), of several rows of a
-//! key in one batch only the last is sent, and a batch sent twice leaves what it leaves once. So after a failure each
-//! key of the query's result is in the end what it would have been without; with `'exactly-once'` (`epochs`) also those
-//! that the result has only passed through. Streams and channels get rows since the last checkpoint again.
+//! Each subtask has one connection and sends batches of commands on it, each answered before the next is sent. Strings
+//! and hashes are upserts: the planner routes all rows of a key to one subtask, only the last row of a key in a batch
+//! is sent, and sending a batch twice is idempotent. So after a failure each key of the query's result ends up with the
+//! value that it would have had without the failure; with `'exactly-once'` (`epochs`) this also holds for keys that
+//! appeared only in intermediate results. Streams and channels receive the rows since the last checkpoint again.
 //!
-//! `row` makes commands of rows, `pending` folds them to a batch, `server` is the way to the server, `rival` keeps
-//! connections of the past from writing after ours.
+//! `row` turns rows into commands, `pending` merges them into a batch, `server` is the connection to the server, and
+//! `rival` stops stale connections from writing after the current one.
 
 mod command;
 mod epochs;

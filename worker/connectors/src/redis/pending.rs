@@ -1,5 +1,5 @@
-//! The commands of rows that are not yet sent. Where rows are known by their key, a later row of a key takes the place of
-//! an earlier one: only what the batch leaves behind is sent.
+//! The commands of rows that are not yet sent. For keyed rows, a later row replaces an earlier one with the same key,
+//! so only the batch's final result is sent.
 
 use crate::delivery::Parcel;
 use ef_proto::keys::hash_bytes;
@@ -9,7 +9,7 @@ use std::ops::Range;
 #[derive(Default)]
 pub struct Pending {
     folds: bool,
-    /// Commands one after the other, those that have been replaced included.
+    /// The concatenated commands, including those that have been replaced.
     commands: Vec<u8>,
     keys: Vec<u8>,
     entries: Vec<Entry>,
@@ -18,7 +18,7 @@ pub struct Pending {
     dead: usize,
 }
 
-/// Of replaced commands: more are not kept than there are others.
+/// Replaced commands are compacted when they exceed this size and half of the buffer.
 const DEAD_BYTES: usize = 256 << 10;
 
 struct Entry {
@@ -51,7 +51,7 @@ impl Pending {
         Pending { folds, ..Pending::default() }
     }
 
-    /// A row's commands: `write` appends them and says how many they are.
+    /// Adds a row's commands: `write` appends them and returns their number.
     pub fn add(&mut self, key: &[u8], write: impl FnOnce(&mut Vec<u8>) -> usize) {
         let start = self.commands.len();
         let count = write(&mut self.commands);
@@ -80,17 +80,17 @@ impl Pending {
         self.entries.is_empty()
     }
 
-    /// Rows that will be sent.
+    /// Number of rows that will be sent.
     pub fn rows(&self) -> usize {
         self.entries.len()
     }
 
-    /// Of memory.
+    /// Memory use in bytes.
     pub fn bytes(&self) -> usize {
         self.commands.len() + self.keys.len()
     }
 
-    /// Leaves out what has been replaced.
+    /// Removes the replaced commands from the buffer.
     fn compact(&mut self) {
         let all = std::mem::take(&mut self.commands);
         self.commands.reserve(all.len() - self.dead);
@@ -102,7 +102,7 @@ impl Pending {
         self.dead = 0;
     }
 
-    /// All of it; empty afterwards.
+    /// Takes all buffered commands as a batch.
     pub fn take(&mut self) -> Batch {
         let (rows, count) = (self.entries.len() as u64, self.entries.iter().map(|entry| entry.count).sum());
         if self.dead > 0 {
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_few_keys_that_change_all_the_time_take_little_room() {
+    fn few_frequently_changing_keys_take_little_memory() {
         let mut pending = Pending::new(true);
         let value = "x".repeat(1_000);
         for row in 0..20_000 {
@@ -154,7 +154,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_batch_leaves_what_all_its_rows_leave(
+        fn batch_has_the_same_effect_as_all_its_rows(
             rows in prop::collection::vec(("[a-e]{1,2}", 0..1000u32), 0..200),
             cuts in prop::collection::vec(0..40usize, 0..20),
         ) {
@@ -176,7 +176,7 @@ mod tests {
         }
     }
 
-    /// Each key at most once in a batch.
+    /// Applies a batch to the map. Each key may occur at most once in it.
     fn apply(batch: &Batch, to: &mut BTreeMap<String, String>) {
         let text = std::str::from_utf8(&batch.commands).expect("text");
         let pairs: Vec<_> = text.split_terminator(';').map(|pair| pair.split_once('=').expect("a pair")).collect();

@@ -1,8 +1,8 @@
-//! Connections that could still write what is no longer so: our own from before it broke, whose last bytes may be on
-//! their way, and those of earlier deployments of the job, on workers that nobody can reach. Redis shows its connections
-//! by name, and ends them.
+//! Finds stale connections that could still write outdated data: this subtask's own broken one, whose last bytes may be
+//! in flight, and those of earlier deployments of the job on unreachable workers. Redis lists its connections by name,
+//! and can kill them.
 
-/// Who a connection belongs to: `edgeflow:<job and operator>:<incarnation>:<subtask>`.
+/// The name of a Redis connection, which identifies its owner: `edgeflow:<job and operator>:<incarnation>:<subtask>`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Name {
     /// A digest of the job and the operator.
@@ -28,13 +28,13 @@ impl Name {
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Rivals {
-    /// Ids of connections that must end before we write.
+    /// Ids of connections that must be killed before this one writes.
     pub past: Vec<u64>,
-    /// The newest deployment that writes there, if it is newer than ours: we are of the past ourselves.
+    /// The newest deployment that writes to this server, if it is newer than this one, which is then stale itself.
     pub newer: Option<u64>,
 }
 
-/// `list`: what CLIENT LIST says. `own`: the id of our connection.
+/// `list`: the output of CLIENT LIST. `own`: the id of this connection.
 pub fn rivals(list: &str, us: &Name, own: u64) -> Rivals {
     let mut found = Rivals::default();
     for line in list.lines() {
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn own_broken_connections_and_all_of_earlier_deployments_are_of_the_past() {
+    fn own_broken_connections_and_those_of_earlier_deployments_are_stale() {
         let us = name(1, 5, 0);
         let lines = [
             (10, name(1, 5, 0), "before it broke"),

@@ -1,4 +1,4 @@
-//! A row's commands.
+//! Encodes a row as Redis commands.
 
 use super::command::{begin, word};
 use super::pending::Pending;
@@ -15,10 +15,10 @@ pub struct Rows {
     table: String,
     texts: Texts,
     key: Key,
-    /// The columns that are fields, with their names.
+    /// The columns that are written as fields, with their names.
     fields: Vec<(usize, Vec<u8>)>,
     encoder: Option<Box<dyn Encoder>>,
-    /// `PX`'s argument.
+    /// The time to live, as the argument of `PX`.
     ttl_ms: Option<Vec<u8>>,
     maxlen: Option<Vec<u8>>,
     changelog: bool,
@@ -30,16 +30,16 @@ enum Key {
     Columns { prefix: Vec<u8>, separator: Vec<u8>, columns: Vec<usize> },
 }
 
-/// Of one row; kept for their memory.
+/// Buffers for one row, reused between rows.
 #[derive(Default)]
 struct Scratch {
     key: Vec<u8>,
     value: Vec<u8>,
-    /// Values one after the other, and where each field's is; None: NULL.
+    /// The range of each field's value in `value`; None: NULL.
     values: Vec<Option<std::ops::Range<usize>>>,
 }
 
-/// What is known of a batch before its rows are looked at.
+/// Per-batch state that is prepared before the rows are encoded.
 pub struct Prepared<'a> {
     views: Vec<View<'a>>,
     kinds: Option<Vec<RowKind>>,
@@ -60,7 +60,7 @@ impl Prepared<'_> {
 }
 
 impl Rows {
-    /// `schema` without `_op`; `keys`: positions of the PRIMARY KEY's columns.
+    /// `schema` excludes `_op`; `keys`: indices of the PRIMARY KEY's columns.
     pub fn new(
         options: &RedisSink,
         format: Option<&Format>,
@@ -77,7 +77,7 @@ impl Rows {
                 columns: keys.to_vec(),
             },
         };
-        // An entry of a stream tells its whole row, the others know the key by where it is.
+        // A stream entry holds the whole row; in the other modes the key columns are already in the Redis key.
         let is_field = |at: usize| options.mode == RedisMode::Stream || !keys.contains(&at);
         let fields = schema.fields.iter().enumerate().filter(|(at, _)| is_field(*at));
         Ok(Rows {
@@ -103,8 +103,7 @@ impl Rows {
         Ok(Prepared { views: self.texts.views(batch)?, kinds, encoded, ends })
     }
 
-    /// Appends a row's commands. -U takes the row away as -D does: its +U follows in the same batch, unless a filter has
-    /// left that out.
+    /// Appends a row's commands. -U deletes the row as -D does: its +U follows in the same batch, unless a filter has dropped it.
     pub fn put(&mut self, batch: &Prepared<'_>, row: usize, into: &mut Pending) -> Result<()> {
         let Rows { key, texts, scratch, .. } = self;
         scratch.key.clear();
@@ -132,7 +131,7 @@ impl Rows {
         Ok(())
     }
 
-    /// A string of NULL is none; a message of NULL is empty.
+    /// Writes a string or a message. For NULL the string's key is deleted, and the message is empty.
     fn put_value(&mut self, batch: &Prepared<'_>, row: usize, into: &mut Pending) {
         let Scratch { key, value, .. } = &mut self.scratch;
         let mut null = false;
@@ -166,8 +165,8 @@ impl Rows {
         }
     }
 
-    /// NULL columns are no fields, so those of an earlier row go; first, so that a hash never shows a mix of both as
-    /// more than it is.
+    /// NULL columns have no field, so the fields that an earlier row set for them are deleted. That happens first, so
+    /// that the hash never holds new values beside stale ones.
     fn put_hash(&mut self, batch: &Prepared<'_>, row: usize, into: &mut Pending) {
         self.take_values(batch, row);
         let Rows { fields, ttl_ms, scratch: Scratch { key, value, values }, .. } = self;

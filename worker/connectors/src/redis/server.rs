@@ -1,5 +1,5 @@
-//! The sink's end of the way to one Redis server: a connection that is made when it is needed, and made anew when it
-//! breaks, after which no other of ours writes.
+//! The sink's connection to one Redis server. It is opened on demand and reopened when it breaks, and then fences the
+//! sink's earlier connections.
 
 use super::command;
 use super::pending::Batch;
@@ -17,7 +17,7 @@ pub struct Server {
     dialler: Dialler,
     name: Name,
     connection: Option<Connection>,
-    /// The server does not let us look after rivals; said once.
+    /// The server does not permit killing stale connections, which was logged once.
     unfenced: bool,
 }
 
@@ -31,7 +31,8 @@ impl From<Trouble> for Outcome {
 }
 
 impl Server {
-    /// Does not connect: a server that is away at the start is waited for. Its secrets must be there.
+    /// Creates the client without connecting, so a server that is unreachable at the start is waited for. Fails if a
+    /// secret is missing.
     pub fn new(options: &RedisServer, place: &Place) -> Result<Server> {
         Ok(Server {
             dialler: Dialler::new(options, place)?,
@@ -63,13 +64,13 @@ impl Server {
         let (name, key) = command::nth(&batch.commands, at).unwrap_or_default();
         let what = format!("{name} of key `{key}`: {refusal}");
         if refusal.passes() {
-            // By another way, perhaps: a replica that was the primary will not become it again soon.
+            // Retry on a new connection, which may reach another server: a demoted primary will not be promoted again soon.
             return Err(self.dialler.later(what));
         }
         Err(self.dialler.never(refusal.code(), what))
     }
 
-    /// Ends the connections of the past before we write.
+    /// Kills stale connections before this one writes.
     fn fence(&mut self, connection: &mut Connection) -> std::result::Result<(), Trouble> {
         match self.end_rivals(connection) {
             Ok(None) => Ok(()),
@@ -92,7 +93,7 @@ impl Server {
         }
     }
 
-    /// The number of a newer deployment that writes there.
+    /// Kills the stale connections, unless a newer deployment writes to this server; then returns its number.
     fn end_rivals(&self, connection: &mut Connection) -> std::result::Result<Option<u64>, RedisError> {
         redis::cmd("CLIENT").arg("SETNAME").arg(self.name.to_string()).exec(connection)?;
         let own: u64 = redis::cmd("CLIENT").arg("ID").query(connection)?;
@@ -115,8 +116,8 @@ impl Carrier for Server {
     }
 }
 
-/// Sends all commands and hears all answers; those that are refusals, with their positions. Err: the connection is of no
-/// use any more.
+/// Sends all commands and reads all replies. Returns the error replies with their positions. Err: the connection is no
+/// longer usable.
 fn exchange(connection: &mut Connection, batch: &Batch) -> std::result::Result<Vec<(usize, Refusal)>, RedisError> {
     if batch.count > 0 {
         connection.send_packed_command(&batch.commands)?;

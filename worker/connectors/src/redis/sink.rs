@@ -1,5 +1,6 @@
-//! The sink: rows are gathered until there are enough, they have waited long enough, or a barrier comes; a barrier waits
-//! until Redis has answered for all of them. What Redis has answered for is as durable as its own configuration makes it.
+//! The Redis sink: rows are buffered until there are enough, they have waited long enough, or a barrier arrives. A
+//! barrier waits until Redis has acknowledged all of them. Acknowledged rows are as durable as the Redis configuration
+//! makes them.
 
 use super::epochs::{Epochs, HELD_BYTES_MAX, too_much, waits};
 use super::pending::{Batch, Pending};
@@ -16,12 +17,12 @@ use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
 use std::time::Duration;
 
-/// A batch is sent when it has so many bytes, however few rows they are.
+/// A batch is sent when it reaches this size, however few rows it has.
 const BATCH_BYTES: usize = 1 << 20;
 
 pub struct RedisSink {
     sink: BatchSink<Commands>,
-    /// What waits for its checkpoint, where rows do.
+    /// With exactly-once, the batches that wait for their checkpoint.
     epochs: Option<Epochs>,
     table: String,
 }
@@ -29,12 +30,12 @@ pub struct RedisSink {
 struct Commands {
     rows: Rows,
     pending: Pending,
-    /// None: rows wait for their checkpoint, however many they are.
+    /// Number of rows that triggers a flush. None: rows wait for their checkpoint, however many there are.
     flush_rows: Option<usize>,
 }
 
 impl RedisSink {
-    /// `restored`: the parts of all old subtasks in the checkpoint that the job goes on from.
+    /// `restored`: the state of all old subtasks in the checkpoint that the job resumes from.
     pub fn open(
         options: &Options,
         sink: &plan::Sink,
@@ -45,7 +46,8 @@ impl RedisSink {
         let format: Option<&Format> = sink.format.as_ref();
         let server = Server::new(&options.server, place)?;
         let outbox = start(server, Policy { retries_max: options.max_retries }, place, "redis")?;
-        // It is recorded, and may not have been written. Before the next checkpoint it is: no newer row overtakes it.
+        // The restored batches may not have been written yet. They are written before the next checkpoint, so no newer
+        // row overtakes them.
         let mine = restored.iter().skip(place.index as usize).step_by(place.parallelism.max(1) as usize);
         for blob in mine {
             outbox.preload(Epochs::decode(blob)?);
@@ -74,7 +76,7 @@ impl Gather for Commands {
         for row in 0..batch.num_rows() {
             self.rows.put(&prepared, row, &mut self.pending)?;
             let is_full = |rows| self.pending.rows() >= rows || self.pending.bytes() >= BATCH_BYTES;
-            // Not between -U and +U: for that moment there would be no row.
+            // Never flush between -U and +U: the row would briefly be missing.
             if self.flush_rows.is_some_and(is_full) && prepared.kind(row) != RowKind::UpdateBefore {
                 send(self.pending.take())?;
             }
@@ -110,7 +112,7 @@ impl Sink for RedisSink {
         epochs.encode(&self.table)
     }
 
-    /// What is committed is written: the next checkpoint does not hold it any more.
+    /// Writes the committed batches before returning, because the next checkpoint no longer holds them.
     fn commit(&mut self, permit: &CommitPermit) -> Result<()> {
         let Some(epochs) = &mut self.epochs else { return Ok(()) };
         epochs.due(permit.epoch()).into_iter().try_for_each(|batch| self.sink.send(batch))?;

@@ -1,4 +1,4 @@
-//! Who gives way on a disk that logs and checkpoints share.
+//! Tests of the priorities on a disk that logs and checkpoints share.
 
 use super::*;
 use rand::rngs::SmallRng;
@@ -14,7 +14,7 @@ fn disk(total: u64, limit: Option<u64>) -> (Arc<AtomicU64>, Room) {
 }
 
 #[test]
-fn who_waits_for_the_cloud_gives_way_first() {
+fn rows_for_the_parent_stop_growing_first() {
     let (free, room) = disk(32 * MB, None);
     let asked = |megabytes: u64| {
         free.store(megabytes * MB, Ordering::Relaxed);
@@ -25,7 +25,7 @@ fn who_waits_for_the_cloud_gives_way_first() {
     assert_eq!(asked(4), [0, 2, 2, 3], "a backlog waits, alarms and inputs go on");
     assert_eq!(asked(2), [0, 0, 0, 1]);
     assert_eq!(asked(1), [0, 0, 0, 0], "the rest is for checkpoints");
-    // The next checkpoint may be as large as those that are there.
+    // The next checkpoint may be as large as the existing ones.
     room.measured(0, 6 * MB);
     assert_eq!(asked(8), [2, 5, 5, 6]);
     room.measured(0, 30 * MB);
@@ -33,7 +33,7 @@ fn who_waits_for_the_cloud_gives_way_first() {
 }
 
 #[test]
-fn what_no_job_has_read_leaves_room_to_what_is_made_of_it() {
+fn unread_input_leaves_space_for_the_rows_computed_from_it() {
     let (free, room) = disk(32 * MB, None);
     let asked = |megabytes: u64, unread: u64| {
         free.store(megabytes * MB, Ordering::Relaxed);
@@ -58,7 +58,7 @@ fn part_of_a_disk_is_like_a_disk_of_that_size() {
 }
 
 #[test]
-fn files_and_the_way_between_checkpoints_are_small_on_a_small_disk() {
+fn files_and_bytes_between_checkpoints_are_small_on_a_small_disk() {
     let (free, small) = disk(32 * MB, None);
     assert_eq!((small.file_bytes(1 << 30), small.file_bytes(4 * MB)), (MB / 2, MB / 4));
     assert_eq!(disk(1 << 40, None).1.file_bytes(1 << 30), 16 * MB);
@@ -68,8 +68,8 @@ fn files_and_the_way_between_checkpoints_are_small_on_a_small_disk() {
     assert_eq!(Room::default().left(Need::Uplink, 0), u64::MAX);
 }
 
-/// Logs that grow and shrink in any order beside others that use the disk: what a log writes leaves the room that is kept for a
-/// checkpoint.
+/// Simulates logs that grow and shrink in any order beside other users of the disk. A log's writes must never use the
+/// space reserved for a checkpoint.
 fn run(seed: u64, asks: bool) -> Result<(), String> {
     let mut random = SmallRng::seed_from_u64(seed);
     let total = random.random_range(24..200) * MB;
@@ -102,7 +102,7 @@ fn run(seed: u64, asks: bool) -> Result<(), String> {
 }
 
 #[test]
-fn checkpoints_have_room_unless_others_took_it() {
+fn checkpoints_have_space_unless_others_took_it() {
     for seed in 0..20 {
         run(seed, true).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }

@@ -71,7 +71,7 @@ fn non_bulk_response_is_not_a_delivery() {
     let (sent, _, error) =
         write(|_, _| Does::Says(200, "", "<html>".into()), &[("sink.bulk-flush.backoff.max-retries", "1")]);
     assert_eq!(sent.len(), 2);
-    assert!(error.expect("it gives up").contains("the answer is not that to a bulk request"));
+    assert!(error.expect("it gives up").contains("the answer is not a bulk response"));
 }
 
 #[test]

@@ -237,7 +237,7 @@ fn unencodable_value_is_reported_with_column_and_value() {
     let plain = Row { tag: Some("a".into()), odd: "b".into(), n: Some(1), d: None, s: None, b: None, time: 5 };
     let text = |text: &str| Some(text.to_owned());
     for (server, row, expected) in [
-        (None, Row { d: Some(f64::NAN), ..plain.clone() }, "column `x y`: \"NaN\" is no number"),
+        (None, Row { d: Some(f64::NAN), ..plain.clone() }, "column `x y`: \"NaN\" is not a valid number"),
         (None, Row { tag: text("a\\b"), ..plain.clone() }, "column `tag`: \"a\\\\b\" has a backslash"),
         (None, Row { s: text("a\nb"), ..plain.clone() }, "column `s`: \"a\\nb\" has a line end"),
         (

@@ -81,7 +81,7 @@ pub enum Event {
     Unknown,
 }
 
-/// What a slot reports after an event: progress in Kafka, or a conflict.
+/// The result of a slot's step: progress in Kafka, or a conflict.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome {
     Nothing,

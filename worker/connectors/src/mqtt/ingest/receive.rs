@@ -1,5 +1,5 @@
-//! How a source's connection handles the packets that it reads: new messages are recorded; all other packets answer
-//! requests.
+//! Handles the packets that a source's connection reads: new messages are recorded, and all other packets are responses
+//! to requests.
 
 use super::{CHUNK_BYTES, CUT_BYTES, Connection, FILTER_ID, SUBSCRIBE_ID};
 use crate::mqtt::inbox::{Action, Event};
@@ -84,8 +84,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Whether the broker has sent the message for a filter that is not the first to match its topic: another copy
-    /// comes for the first one.
+    /// Whether the broker has sent the message for a filter other than the first one that matches its topic. Another
+    /// copy then arrives for that first filter.
     fn is_copy(&self, publish: &Publish) -> bool {
         let table = self.subscription.overlapping.as_ref();
         let first = table.and_then(|table| table.first_match(std::str::from_utf8(publish.topic).ok()?));
@@ -135,7 +135,7 @@ impl Connection {
         }
     }
 
-    /// A refused filter is an error: its messages would be missing.
+    /// Handles a SUBACK. A refused filter is an error, because its messages would be missing.
     fn subscribed(&mut self, pkid: u16, codes: &[u8]) -> std::result::Result<(), Trouble> {
         let version = self.dialler.connection.version;
         let all = &self.subscription.filters;

@@ -1,7 +1,7 @@
-//! The pauses of a source's connection, as long as [`Gather`] says.
+//! Executes the read pauses of a source's connection, whose length [`Gather`] decides.
 //!
-//! The thread is parked outside its runtime, in which every packet that arrives would wake it. The writer's report ends the
-//! parking, so acknowledgements do not wait for the end of a pause.
+//! The thread is parked outside its runtime, where every arriving packet would wake it. A report from the writer
+//! unparks it, so acknowledgements do not wait for the end of a pause.
 
 use crate::mqtt::gather::{Gather, Round};
 use tokio::time::{Duration, Instant};
@@ -21,7 +21,7 @@ impl Rest {
         Rest { gather: pauses.then(|| Gather::new(round_trip)), connected: now, ready: now, until: None }
     }
 
-    /// Whether the socket is not to be read now.
+    /// Whether a pause is in progress, so that the socket must not be read.
     pub fn is_on(&self) -> bool {
         self.until.is_some()
     }
@@ -30,7 +30,7 @@ impl Rest {
         self.until
     }
 
-    /// A chunk of `bytes` was handed over, with `owed` messages unacknowledged.
+    /// Records that a chunk of `bytes` was handed over, with `owed` messages unacknowledged.
     pub fn after_round(&mut self, owed: usize, bytes: usize) {
         let Some(gather) = &mut self.gather else { return };
         let now = Instant::now();
@@ -39,7 +39,7 @@ impl Rest {
         self.after_read();
     }
 
-    /// Messages were read. A sync that takes longer than a pause is followed by further pauses.
+    /// Starts a pause after messages were read. A sync that takes longer than one pause spans several pauses.
     pub fn after_read(&mut self) {
         let pause = self.gather.as_ref().map(Gather::pause).filter(|pause| !pause.is_zero());
         self.until = pause.map(|pause| Instant::now() + pause);

@@ -1,5 +1,4 @@
-//! The first and the last words of a source's connection: what it subscribes to, and whether the session at the broker
-//! stays.
+//! The first and last packets of a source's connection: what it subscribes to, and whether the session at the broker is kept.
 
 use super::{Connection, FILTER_ID, GOODBYE, SUBSCRIBE_ID, Subscription, UNSUBSCRIBE_ID};
 use crate::mqtt::inbox::Event;
@@ -10,7 +9,7 @@ use ef_proto::connector::MqttVersion;
 use tokio::io::AsyncWriteExt;
 
 impl Connection {
-    /// The first packets of a connection, as soon as [`Inbox::hold`] allows them.
+    /// Returns the first packets of a connection, to be sent as soon as [`Inbox::hold`] allows it.
     pub(super) fn greet(&mut self, ack: &ConnAck) -> Option<Vec<u8>> {
         let version = self.dialler.connection.version;
         let (now_ms, seen) = (self.now_ms(), self.inbox.next());
@@ -44,14 +43,14 @@ impl Connection {
         if !identified {
             return Some(packet::subscribe(version, SUBSCRIBE_ID, filters, *qos, None));
         }
-        // Each filter has its own SUBSCRIBE, because a packet has room for only one identifier.
+        // Each filter has its own SUBSCRIBE, because a packet can carry only one subscription identifier.
         let each = filters.iter().zip(&self.filter_ids).zip(FILTER_ID..).flat_map(|((filter, id), pkid)| {
             packet::subscribe(version, pkid, std::slice::from_ref(filter), *qos, Some(*id))
         });
         Some(each.collect())
     }
 
-    /// Unsubscribes from the filters of an earlier version of the job. Before that, the new ones must be accepted, a
+    /// Unsubscribes from the filters of an earlier revision of the job. Before that, the new ones must be accepted, a
     /// checkpoint must be complete, and the messages that the broker had stored for the old ones must have had time to
     /// arrive.
     pub(super) fn shed_old_filters(&mut self, out: &mut Vec<u8>) {
@@ -72,15 +71,16 @@ impl Connection {
         if let Some(seconds) = kept.filter(|_| self.told_expiry != kept) {
             self.told_expiry = kept;
             tracing::warn!(
-                "{name}: the broker keeps the session for {seconds} s and not for {} s ('session.expiry'): what comes while \
-                 this job is away for longer is lost",
+                "{name}: the broker keeps the session for {seconds} s and not for {} s ('session.expiry'): \
+                 messages are lost if this job is offline for longer",
                 asked.session_expiry_ms / 1_000
             );
         }
         if self.subscription.overlapping.is_some() && !ack.subscription_ids && !self.welcome {
             tracing::warn!(
-                "{name}: some topics are matched by several filters of 'topic', and the broker may send their messages once \
-                 for each; this connection has no subscription identifiers, which would tell them apart"
+                "{name}: some topics are matched by several filters of 'topic', and the broker may send \
+                 their messages once for each; this connection has no subscription identifiers, which would \
+                 distinguish them"
             );
         }
     }
@@ -95,7 +95,7 @@ impl Connection {
         let gone: &[String] = match (forget, version) {
             // Sessions of 3.1.1 do not expire by themselves. Without subscriptions they get no messages.
             (true, MqttVersion::V311) => filters,
-            // The job may be restored to a version that did not have these filters.
+            // The job may be restored to a revision that did not have these filters.
             (false, _) if !self.shared.completed.get() => new_filters,
             _ => &[],
         };
@@ -116,8 +116,8 @@ impl Connection {
     }
 }
 
-/// The subscription identifier of each filter. It depends on all filters, so that messages sent for an earlier version
-/// of the table are not taken for copies.
+/// The subscription identifier of each filter. It depends on all filters, so that messages sent for an earlier revision
+/// of the table are not mistaken for copies.
 fn subscription_ids(filters: &[String]) -> Vec<u32> {
     let all = crc32fast::hash(filters.join("\n").as_bytes());
     // Identifiers from 1 to 268435455 are allowed.

@@ -1,8 +1,8 @@
 //! The ingest log: messages on this worker's disk, stored before they are acknowledged, because MQTT cannot replay
 //! them.
 //!
-//! A [`Journal`] whose chunks are synced one by one. Records also change the QoS 2 packet ids of the session. The head
-//! of each file has the ids that were outstanding at its beginning, so that older files can be deleted.
+//! A [`Journal`] whose chunks are synced one by one. Records also change the QoS 2 packet ids of the session. The
+//! header of each file has the ids that were outstanding at its beginning, so that older files can be deleted.
 
 pub mod record;
 #[cfg(test)]
@@ -20,12 +20,12 @@ pub struct Log<D> {
     outstanding: Outstanding,
 }
 
-/// The result of an append.
+/// The result of appending a chunk to the ingest log.
 #[derive(Debug)]
 pub enum Appended {
     /// All records below this number are durable.
     Durable(u64),
-    /// There is no space. The append is repeated when the floor has risen.
+    /// The log is full. Retry the append when older records can be deleted.
     Full,
     /// Writing failed: no record of the chunk is in the log, which ends at this number again.
     Failed(u64, io::Error),
@@ -36,7 +36,7 @@ impl<D: Disk> Log<D> {
     pub fn open(disk: D, new_id: u64, size: impl Into<Size>) -> Result<(Log<D>, Opened)> {
         let mut outstanding = Outstanding::new();
         let (journal, opened) = Journal::open_with(disk, new_id, size.into(), Syncs::Each, &mut |found| match found {
-            // The head has no fingerprints.
+            // The file header has no fingerprints.
             Found::Head(ids) => {
                 outstanding = ids.chunks_exact(2).map(|id| (u16::from_le_bytes([id[0], id[1]]), 0)).collect();
             }
@@ -55,7 +55,7 @@ impl<D: Disk> Log<D> {
         &self.outstanding
     }
 
-    /// Appends a closed `chunk` that begins at the end of the log. `outstanding`: the packet ids after it.
+    /// Appends a sealed `chunk` that begins at the end of the log. `outstanding`: the packet ids after it.
     pub fn append(&mut self, chunk: &[u8], outstanding: &Outstanding) -> Appended {
         let before = &self.outstanding;
         let ids = || before.keys().flat_map(|id| id.to_le_bytes()).collect();

@@ -1,4 +1,4 @@
-//! The records of the ingest log, as they are in its chunks. Pure.
+//! The encoding of the ingest log's records within its chunks. No I/O.
 //!
 //! A record is a message with everything that a row can contain, or a change of the QoS 2 packet ids. A chunk's
 //! checksum was verified as a whole, so its records are not checked again.
@@ -31,7 +31,7 @@ pub enum Kind {
     SessionLost,
 }
 
-/// One record, in the bytes of its chunk.
+/// One record of the ingest log, borrowed from its chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
     pub kind: Kind,
@@ -42,9 +42,9 @@ pub struct Record<'a> {
     pub cut: bool,
     pub pkid: u16,
     pub received_ms: i64,
-    /// UTF-8.
+    /// The topic, in UTF-8.
     pub topic: &'a [u8],
-    /// As in the packet: MQTT 5 properties, without their length.
+    /// The MQTT 5 properties as in the packet, without their length.
     pub properties: &'a [u8],
     pub payload: &'a [u8],
 }
@@ -86,7 +86,7 @@ impl Chunk {
         Chunk { bytes, first, count: 0 }
     }
 
-    /// The sequence number of the new record.
+    /// Appends a record, and returns its sequence number.
     #[inline]
     pub fn push(&mut self, record: &Record) -> u64 {
         let kind = match record.kind {
@@ -112,7 +112,7 @@ impl Chunk {
         self.end() - 1
     }
 
-    /// Opens a closed chunk again.
+    /// Reopens a sealed chunk.
     pub fn unseal(bytes: Vec<u8>) -> Chunk {
         let Head { first, count, .. } = Head::read(&bytes).expect("it was sealed by us");
         Chunk { bytes, first, count }
@@ -135,13 +135,13 @@ impl Chunk {
         self.bytes.len()
     }
 
-    /// Completes the head: the chunk can be written.
+    /// Fills in the header, so that the chunk can be written.
     pub fn seal(self) -> Vec<u8> {
         seal_filled(self.first, self.count, self.bytes)
     }
 }
 
-/// The record at `at`, and the start of the next one. None: at the end of the chunk, or if the bytes are no record.
+/// The record at `at`, and the start of the next one. None: at the end of the chunk, or if the bytes are not a record.
 #[inline]
 pub fn record(chunk: &[u8], at: usize) -> Option<(Record<'_>, usize)> {
     let length = u32::from_le_bytes(chunk.get(at..at + 4)?.try_into().ok()?) as usize;

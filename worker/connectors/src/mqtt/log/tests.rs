@@ -1,5 +1,5 @@
-//! The log and what is acknowledged from it, over a disk that forgets what was not synced, tears it, and fails, against
-//! a naive broker: what it was told is safe must be there after any crash, and with keys nothing is there twice.
+//! Checks the ingest log and its acknowledgements against a naive broker, on a disk that loses or tears unsynced data
+//! and fails. Every acknowledged message must survive any crash, and with deduplication keys none may appear twice.
 //!
 //! Negative control: acknowledging when a chunk is handed over, before the sync, must be caught.
 
@@ -24,13 +24,13 @@ struct Sent {
     id: u32,
     pkid: u16,
     qos: u8,
-    /// QoS 2: it was received, and is only released again.
+    /// QoS 2: the client has received the message, so only the release is resent.
     received: bool,
-    /// It was on the way before.
+    /// The message was sent before.
     dup: bool,
 }
 
-/// Sends messages 0, 1, 2… at most [`WINDOW`] at once, and again what it has no acknowledgement for.
+/// A model broker that sends messages 0, 1, 2…, at most [`WINDOW`] at once, and resends unacknowledged ones.
 struct Broker {
     sent: VecDeque<Sent>,
     next: u32,
@@ -53,7 +53,7 @@ impl Broker {
         Some(sent)
     }
 
-    /// What it answers; None: nothing.
+    /// Handles an acknowledgement. Returns the packet id to release, if any.
     fn acknowledged(&mut self, ack: Ack, pkid: u16) -> Option<u16> {
         let at = self.sent.iter().position(|sent| sent.pkid == pkid);
         let at = at.unwrap_or_else(|| panic!("{ack:?} of {pkid}, which is not under way"));
@@ -77,11 +77,11 @@ struct World {
     inbox: Inbox,
     chunk: Chunk,
     broker: Broker,
-    /// On the way to us.
+    /// Packets in flight to the client.
     wire: VecDeque<Result<Sent, u16>>,
-    /// Acknowledged by us and received by the broker: must never be lost.
+    /// Messages whose acknowledgement the broker has received. They must never be lost.
     safe: BTreeSet<u32>,
-    /// What was read from the log before its files went.
+    /// Messages that were read from the log before their files were deleted.
     read: Vec<(u32, u8)>,
     too_early: bool,
 }
@@ -150,7 +150,7 @@ impl World {
     fn acknowledge(&mut self, end: u64) {
         for action in self.inbox.step(Event::Durable(end)) {
             let Action::Send(ack, pkid) = action else { panic!("{action:?}") };
-            // Some never arrive.
+            // Some acknowledgements never arrive.
             if self.random.random_bool(0.1) {
                 self.connect();
                 return;
@@ -203,7 +203,7 @@ impl World {
         found
     }
 
-    /// A checkpoint has read what is below some record.
+    /// Simulates a checkpoint that has read the log up to a random record.
     fn raise_floor(&mut self) {
         let records = self.records();
         let log = self.log.as_mut().expect("it is open");
@@ -233,7 +233,7 @@ impl World {
             }
         }
         self.disk.fail_next(false);
-        // Calm: everything gets through.
+        // No more faults: everything is delivered.
         self.log = None;
         self.disk.crash(&mut self.random);
         self.start();
@@ -252,7 +252,7 @@ impl World {
         if !self.broker.sent.is_empty() {
             return Err(format!("{:?} never get through", self.broker.sent));
         }
-        // Without keys: QoS 2 once, QoS 1 at least once. With keys all of them once.
+        // Without keys, QoS 2 messages appear once and QoS 1 messages at least once. With keys, all appear once.
         let mut dedup = Dedup::new(WINDOW as u16, 0, 0);
         let mut once = BTreeSet::new();
         let mut twos = BTreeSet::new();
@@ -301,7 +301,7 @@ fn damage_before_a_whole_chunk_is_an_error_with_the_messages() {
         chunk.push(&Record::change(Kind::Message, 0, 0));
         assert!(matches!(log.append(&chunk.seal(), &Outstanding::new()), Appended::Durable(_)));
     }
-    // The second of three equal chunks.
+    // Damage the second of three equal chunks.
     let chunk = CHUNK_HEAD + 22;
     disk.damage(0, 2 * chunk - 30);
     let Err(error) = Log::open(disk, 1, 1_u64 << 30) else { panic!("it is damaged") };
@@ -309,7 +309,7 @@ fn damage_before_a_whole_chunk_is_an_error_with_the_messages() {
 }
 
 #[test]
-fn chunk_that_finds_the_disk_full_is_written_when_there_is_room() {
+fn chunk_is_written_once_a_full_disk_has_space() {
     let disk = SimDisk::default();
     let (log, _) = Log::open(disk.clone(), 1, 4_u64 << 20).unwrap();
     let mut chunk = Chunk::new(0, 0);
@@ -325,7 +325,7 @@ fn chunk_that_finds_the_disk_full_is_written_when_there_is_room() {
 }
 
 #[test]
-fn files_below_the_floor_go_and_the_rest_opens() {
+fn files_before_the_floor_are_deleted_and_the_rest_opens() {
     let disk = SimDisk::default();
     let (mut log, _) = Log::open(disk.clone(), 1, 4_u64 << 20).unwrap();
     let payload = vec![0; 300 << 10];

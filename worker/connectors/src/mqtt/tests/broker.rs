@@ -1,4 +1,4 @@
-//! A broker that does what a test tells it, packet by packet: real ones do not fail when they are asked to.
+//! A mock broker that a test controls packet by packet, because real brokers do not fail on demand.
 
 use crate::mqtt::packet::{self, Ack, Frame, Publish};
 use ef_proto::connector::MqttVersion;
@@ -21,7 +21,7 @@ impl Broker {
         format!("mqtt://{}", self.0.local_addr().expect("it listens"))
     }
 
-    /// The next client, whose CONNECT is read and not answered.
+    /// Accepts the next connection and reads its CONNECT, without answering.
     pub fn greet(&self) -> Client {
         let deadline = Instant::now() + PATIENCE;
         let stream = loop {
@@ -41,14 +41,14 @@ impl Broker {
         assert_eq!(kind, 0x10, "a CONNECT");
         client.version = if body[6] == 5 { MqttVersion::V5 } else { MqttVersion::V311 };
         client.clean_start = body[7] & 2 != 0;
-        // Behind name, version, flags, keep alive, and the properties of version 5, whose length is one byte here.
+        // Skip name, version, flags, keep alive, and the properties of version 5, whose length is one byte here.
         let at = 10 + if body[6] == 5 { 1 + usize::from(body[10]) } else { 0 };
         let length = usize::from(u16::from_be_bytes([body[at], body[at + 1]]));
         client.id = String::from_utf8(body[at + 2..at + 2 + length].to_vec()).expect("UTF-8");
         client
     }
 
-    /// The next client, accepted. `session`: the broker knows it from before.
+    /// Accepts the next client. `session`: the broker reports an existing session.
     pub fn accept(&self, session: bool) -> Client {
         let mut client = self.greet();
         client.answer(session, 0);
@@ -65,14 +65,14 @@ pub struct Client {
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Said {
-    /// Filters, and the properties: an identifier, which their messages are to have too.
+    /// The filters, and the properties with the subscription identifier that matching messages must carry.
     Subscribe(Vec<String>, Vec<u8>),
     Unsubscribe(Vec<String>),
-    /// Kind of the acknowledgement and its packet id.
+    /// Type of the acknowledgement, and its packet id.
     Ack(u8, u16),
     /// Packet id and payload.
     Publish(u16, String),
-    /// `true`: the session is to end.
+    /// `true`: the client asks to delete the session.
     Disconnect(bool),
     Gone,
 }
@@ -88,7 +88,7 @@ impl Client {
         self.stream.write_all(bytes).expect("the client reads");
     }
 
-    /// None: the client has gone.
+    /// Reads the next packet. None: the client has disconnected.
     fn packet(&mut self) -> Option<(u8, Vec<u8>)> {
         let mut head = vec![0; 2];
         self.stream.read_exact(&mut head).ok()?;
@@ -107,7 +107,7 @@ impl Client {
         Some((frame.first, body))
     }
 
-    /// The client's next words; pings are none.
+    /// The client's next packet, skipping pings.
     pub fn next(&mut self) -> Said {
         loop {
             let Some((first, body)) = self.packet() else { return Said::Gone };
@@ -126,7 +126,7 @@ impl Client {
         }
     }
 
-    /// Behind the packet id: filters, each with so many bytes of options, and the properties.
+    /// Parses what follows the packet id: the filters, each with `options` bytes of options, and the properties.
     fn filters(&self, mut rest: &[u8], options: usize) -> (Vec<String>, Vec<u8>) {
         let mut properties = Vec::new();
         if self.version == MqttVersion::V5 {
@@ -143,7 +143,7 @@ impl Client {
         (filters, properties)
     }
 
-    /// Accepts it with QoS 2.
+    /// Accepts the subscription with QoS 2.
     fn subscribe(&mut self, pkid: u16, rest: &[u8]) -> Said {
         let (filters, properties) = self.filters(rest, 1);
         let [high, low] = pkid.to_be_bytes();

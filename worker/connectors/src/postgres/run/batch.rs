@@ -1,4 +1,4 @@
-//! Rows that are written together. Where rows are known by their key, only the last of each key is.
+//! Batches of rows that are written together. For a table with a key, only the last row of each key is written.
 
 use crate::delivery::Parcel;
 use crate::error::{Context, Error, Result};
@@ -6,22 +6,22 @@ use bytes::Bytes;
 use foldhash::HashSet;
 use std::ops::Range;
 
-/// Lines of COPY that wait.
+/// Buffered rows, encoded as lines for COPY.
 pub struct Pending {
-    /// Rows are known by their key.
+    /// The table has a primary key.
     keyed: bool,
     lines: Vec<u8>,
     rows: Vec<Line>,
 }
 
 struct Line {
-    /// Without its end.
+    /// The line's bytes, without its line break.
     line: Range<usize>,
     key_end: usize,
     deleted: bool,
 }
 
-/// Lines of COPY, behind each of those with a key whether its row is deleted.
+/// Lines for COPY. For a table with a key, each line ends with a flag for whether the row is deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chunk {
     pub text: Bytes,
@@ -31,14 +31,14 @@ pub struct Chunk {
     pub packed: bool,
 }
 
-/// Which rows of an epoch these are. The sink that made them has a name of its own.
+/// The commit mark of an epoch's rows: the unique name of the sink instance that produced them, and the epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mark {
     pub writer: String,
     pub epoch: u64,
 }
 
-/// What is written in one transaction: with a mark, or again after a failure.
+/// The rows of one transaction: written once with a commit mark, or without one and possibly again after a failure.
 #[derive(Debug, Default)]
 pub struct Batch {
     pub chunks: Vec<Chunk>,
@@ -60,7 +60,7 @@ impl Pending {
         Pending { keyed, lines: Vec::new(), rows: Vec::new() }
     }
 
-    /// `write` appends a line and says where its key ends.
+    /// Adds a row. `write` appends its line and returns where its key ends.
     pub fn add(&mut self, deleted: bool, write: impl FnOnce(&mut Vec<u8>) -> usize) {
         let start = self.lines.len();
         let key_end = write(&mut self.lines);
@@ -75,7 +75,7 @@ impl Pending {
         self.lines.len()
     }
 
-    /// All rows; none wait afterwards.
+    /// Takes all buffered rows.
     pub fn take(&mut self) -> Chunk {
         let (lines, rows) = (std::mem::take(&mut self.lines), std::mem::take(&mut self.rows));
         let mut kept: Vec<&Line> = rows.iter().collect();
@@ -99,17 +99,17 @@ impl Pending {
 
 impl Chunk {
     pub fn pack(self) -> Result<Chunk> {
-        let text = zstd::stream::encode_all(&self.text[..], 1).internal(|| "rows do not compress".into())?;
+        let text = zstd::stream::encode_all(&self.text[..], 1).internal(|| "rows cannot be compressed".into())?;
         Ok(Chunk { text: text.into(), packed: true, ..self })
     }
 
-    /// The lines.
+    /// The uncompressed lines.
     pub fn unpack(&self) -> Result<Bytes> {
         if !self.packed {
             return Ok(self.text.clone());
         }
         let unpacked = zstd::stream::decode_all(&self.text[..]);
-        unpacked.map(Bytes::from).map_err(|_| Error::corrupt("rows of a checkpoint do not read back".to_owned()))
+        unpacked.map(Bytes::from).map_err(|_| Error::corrupt("rows of a checkpoint cannot be decompressed".to_owned()))
     }
 }
 

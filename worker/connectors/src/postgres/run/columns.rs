@@ -1,15 +1,16 @@
-//! The columns of the real table: what they are, whether the declared ones fit, and how their values are read.
+//! The columns of the table in the database: their types, whether the declared columns fit them, and how their values are read.
 
 use super::session::{Failure, Session};
 use crate::error::Error;
 use crate::postgres::name::{TableName, quoted};
 use ef_proto::schema::{DataType, Field, Unit};
 
-/// A column of the real table.
+/// A column of the table in the database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Real {
     pub name: String,
-    /// As PostgreSQL writes it: `numeric(10,2)`, `timestamp without time zone`, `integer[]`. Of a domain, what it is made of.
+    /// The type as PostgreSQL prints it: `numeric(10,2)`, `timestamp without time zone`, `integer[]`. For a domain, its
+    /// base type.
     pub ty: String,
     pub not_null: bool,
     /// No two rows have the same value.
@@ -30,7 +31,7 @@ const COLUMNS: &str = "SELECT a.attname::text,
   FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid JOIN pg_type t ON t.oid = a.atttypid
   WHERE c.oid = $1::text::regclass AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum";
 
-/// All columns of the table. An error of the server if there is no such table.
+/// All columns of the table. Fails with the server's error if there is no such table.
 pub async fn columns(session: &Session, table: &TableName) -> Result<Vec<Real>, Failure> {
     let rows = session.query(COLUMNS, &[&table.to_string()]).await?;
     let real =
@@ -38,7 +39,7 @@ pub async fn columns(session: &Session, table: &TableName) -> Result<Vec<Real>, 
     Ok(rows.iter().map(real).collect())
 }
 
-/// Refuses a declared column that the table has not, or whose values could not be carried without a loss.
+/// Rejects a declared column that the table lacks, or whose values could not be transferred without loss.
 pub fn check(table: &TableName, declared: &[Field], real: &[Real], way: Way) -> Result<(), Error> {
     for field in declared {
         let found = find(table, &field.name, real)?;
@@ -57,7 +58,7 @@ pub fn find<'a>(table: &TableName, name: &str, real: &'a [Real]) -> Result<&'a R
     })
 }
 
-/// Name and numbers of a type: `numeric(10,2)` is `numeric` and 10, 2.
+/// Splits a type into name and modifiers: `numeric(10,2)` gives `numeric` and 10, 2.
 fn split(ty: &str) -> (String, Vec<i32>) {
     match ty.split_once('(').and_then(|(before, rest)| Some((before, rest.split_once(')')?))) {
         Some((before, (numbers, behind))) => {
@@ -67,8 +68,8 @@ fn split(ty: &str) -> (String, Vec<i32>) {
     }
 }
 
-/// Whether every value of the narrower one of both is one of the other: when rows are written the declared type may be narrower,
-/// when they are read the real one. Only fractions of seconds are cut off where a TIMESTAMP(3) is read.
+/// Whether values convert without loss: for writing the declared type may be the narrower one, for reading the
+/// database's type. The only allowed loss is fractional seconds when a TIMESTAMP(3) is read.
 fn fits(declared: &DataType, real: &str, way: Way) -> bool {
     let (name, numbers) = split(real);
     let written = way == Way::Written;
@@ -79,7 +80,7 @@ fn fits(declared: &DataType, real: &str, way: Way) -> bool {
         "bigint" => Some(64),
         _ => None,
     };
-    // Digits of a second.
+    // `digits`: fractional digits of a second.
     let precise = |digits: i32| !written || numbers.first().is_none_or(|real| digits <= *real);
     let timestamp = |unit: &Unit| match unit {
         Unit::Milli => precise(3),
@@ -116,7 +117,7 @@ fn fits(declared: &DataType, real: &str, way: Way) -> bool {
     }
 }
 
-/// Every type that no other of ours stands for is read and written by its text: uuid, inet, enums, JSON.
+/// Whether the type is read and written as a string. That covers every type without its own counterpart: uuid, inet, enums, JSON.
 fn is_text(name: &str) -> bool {
     const OTHERS: [&str; 12] = [
         "boolean",
@@ -135,7 +136,7 @@ fn is_text(name: &str) -> bool {
     !OTHERS.contains(&name) && !name.ends_with("[]")
 }
 
-/// What an array of PostgreSQL has at its innermost. None: it holds ROWs or MAPs, and is JSON there.
+/// The innermost element type of an array. None: it holds ROWs or MAPs, and is stored as JSON.
 pub fn item(ty: &DataType) -> Option<&DataType> {
     match ty {
         DataType::Array(inner) => item(inner),
@@ -144,7 +145,7 @@ pub fn item(ty: &DataType) -> Option<&DataType> {
     }
 }
 
-/// For messages.
+/// The PostgreSQL type that matches a declared type, for messages.
 fn counterpart(ty: &DataType) -> String {
     let name = match ty {
         DataType::Boolean => "boolean",
@@ -176,8 +177,8 @@ fn counterpart(ty: &DataType) -> String {
     name.to_owned()
 }
 
-/// The row of a table `t` as a JSON object that the JSON format reads, with these columns. `r.*` is the row even where a column
-/// is called `r`.
+/// SQL that turns these columns of a row of table `t` into an object for the JSON format. `r.*` denotes the row even if
+/// a column is called `r`.
 pub fn json_row(fields: &[Field]) -> String {
     let value = |field: &Field| {
         let name = quoted(&field.name);
@@ -198,7 +199,8 @@ pub fn json_row(fields: &[Field]) -> String {
     format!("(SELECT row_to_json(r.*)::text FROM (SELECT {}) r)", values.join(", "))
 }
 
-/// A value that comes as text (`$1`), as one that an index of the column finds. Without the type's limits, which would cut it.
+/// SQL that casts a string value (`$1`) to the column's type, so that an index on it can be used. Type modifiers are
+/// omitted, because they would truncate the value.
 pub fn from_text(text: &str, declared: Option<&DataType>, real: &str) -> String {
     if declared == Some(&DataType::Bytes) {
         return format!("decode({text}, 'base64')");
@@ -254,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn column_that_does_not_fit_is_told_with_both_types() {
+    fn mismatched_column_is_reported_with_both_types() {
         let table = TableName::parse("plant.readings").expect("a name");
         let real = [Real { name: "v".into(), ty: "numeric(5,1)".into(), not_null: false, unique: false }];
         let field = |name: &str| Field::new(name, DataType::Decimal { precision: 10, scale: 2 }, true);

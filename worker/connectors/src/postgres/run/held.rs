@@ -1,8 +1,9 @@
-//! Rows that wait for their checkpoint (`'sink.delivery-guarantee' = 'exactly-once'`). They are part of it; when it has completed
-//! they are written in one transaction with a mark (see `writer`), which tells after any failure whether they are there.
+//! Rows that wait for their checkpoint (`'sink.delivery-guarantee' = 'exactly-once'`). They are part of the checkpoint;
+//! when it has completed they are written in one transaction with a commit mark (see `writer`), which shows after any
+//! failure whether they were written.
 //!
-//! Each start of a subtask gives its rows a name that there is only once. So the marks of other jobs, of subtasks, and of two
-//! jobs that start from one savepoint never meet.
+//! Each start of a subtask writes under a unique name. So the marks of different jobs, of different subtasks, and of
+//! two jobs that start from one savepoint never collide.
 
 use super::batch::{Batch, Chunk, Mark};
 use crate::error::{Context, Error, Result};
@@ -12,10 +13,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 
-/// Compressed rows of a subtask that may wait: they are in memory.
+/// Maximum bytes of compressed rows that may wait in a subtask's memory.
 pub const BYTES_MAX: usize = 256 << 20;
 
-/// With more of them a checkpoint is asked for before its time.
+/// Above this size an early checkpoint is requested.
 const BYTES_MANY: usize = 64 << 20;
 
 const VERSION: u32 = 1;
@@ -25,18 +26,18 @@ pub struct Held {
     /// Rows since the last barrier.
     open: Vec<Chunk>,
     epochs: VecDeque<Waiting>,
-    /// A checkpoint was asked for.
+    /// A checkpoint was requested.
     asked: bool,
 }
 
 struct Waiting {
     epoch: u64,
     chunks: Vec<Chunk>,
-    /// Its checkpoint has completed, and the rows are on their way.
+    /// The epoch's checkpoint has completed, and its rows were passed to the writer.
     sent: bool,
 }
 
-/// What a checkpoint says of its rows, which follow behind it, or in a file of this name.
+/// The header of the checkpointed rows. The rows follow the header, or are in the named file.
 #[derive(Serialize, Deserialize)]
 struct Head {
     version: u32,
@@ -59,7 +60,7 @@ struct ChunkHead {
     deletes: bool,
 }
 
-/// A name that no other start of any sink has.
+/// A writer name that no other start of any sink has.
 pub fn unique(job: &str, subtask: u32) -> String {
     // The standard library's hashers have random keys.
     let random = || RandomState::new().hash_one(job);
@@ -83,7 +84,7 @@ impl Held {
         chunks.map(|chunk| chunk.text.len()).sum()
     }
 
-    /// True once for each checkpoint.
+    /// Whether to request an early checkpoint; true at most once per checkpoint.
     pub fn wants_checkpoint(&mut self) -> bool {
         let open: usize = self.open.iter().map(|chunk| chunk.text.len()).sum();
         open > BYTES_MANY && !std::mem::replace(&mut self.asked, true)
@@ -97,7 +98,7 @@ impl Held {
         }
     }
 
-    /// Rows that may be written now that `epoch` is recorded.
+    /// Returns the rows that may be written now that `epoch` has completed.
     pub fn due(&mut self, epoch: Epoch) -> Vec<Batch> {
         let due = self.epochs.iter_mut().filter(|waiting| waiting.epoch <= epoch.0 && !waiting.sent);
         let batch = |waiting: &mut Waiting| {
@@ -108,17 +109,17 @@ impl Held {
         due.map(batch).collect()
     }
 
-    /// What was sent up to this epoch is written.
+    /// Removes the sent rows up to this epoch, which are now written.
     pub fn written(&mut self, epoch: u64) {
         while self.epochs.pop_front_if(|waiting| waiting.sent && waiting.epoch <= epoch).is_some() {}
     }
 
-    /// The first epoch whose rows are on their way.
+    /// The first epoch whose rows were sent and are not yet written.
     pub fn unwritten(&self) -> Option<Epoch> {
         self.epochs.front().filter(|waiting| waiting.sent).map(|waiting| Epoch(waiting.epoch))
     }
 
-    /// What the checkpoint holds: a head, and the rows. With `file` they are to be stored under that name.
+    /// Encodes the checkpointed state as a header and the rows. With `file` the rows are to be stored under that name.
     pub fn encode(&self, file: Option<String>) -> Result<(Vec<u8>, Bytes)> {
         let (mut body, mut epochs) = (Vec::with_capacity(self.bytes()), Vec::new());
         for Waiting { epoch, chunks, .. } in &self.epochs {
@@ -135,7 +136,7 @@ impl Held {
         Ok((head, body.into()))
     }
 
-    /// The rows of an old subtask, in order. `file` reads the file of a name.
+    /// Decodes the rows of an old subtask, in order. `file` reads a file by name.
     pub fn decode(blob: &[u8], file: impl FnOnce(&str) -> Result<Vec<u8>>) -> Result<Vec<Batch>> {
         if blob.is_empty() {
             return Ok(Vec::new());
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_writers_never_meet() {
+    fn writer_names_are_unique() {
         assert_ne!(unique("j", 0), unique("j", 0));
     }
 }

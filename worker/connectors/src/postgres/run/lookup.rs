@@ -1,4 +1,4 @@
-//! Lookups: one query asks for many keys, and answers with the rows of each as a JSON array.
+//! Lookups: one query requests many keys, and the rows of each key are returned as a JSON array.
 
 use super::columns::{Real, Way, check, columns, find, from_text, json_row};
 use super::session::{Dialler, Failure, Session};
@@ -22,7 +22,7 @@ struct Postgres {
     connection: Option<(Session, Statement)>,
 }
 
-/// What the thread does that asks the server.
+/// Returns the body of the thread that queries the server.
 pub fn lookup(
     settings: &Settings,
     join: &LookupJoin,
@@ -41,7 +41,8 @@ pub fn lookup(
 }
 
 impl Postgres {
-    /// Keys come as an array of texts for each column, and go as values of the real columns' types: so an index finds their rows.
+    /// Builds the query. Keys are passed as one string array per column, and are cast to the database's column types,
+    /// so that an index can be used.
     fn query(&self, real: &[Real]) -> Result<String> {
         let (mut arrays, mut names, mut same) = (vec![], vec![], vec![]);
         for (at, field) in self.keys.iter().enumerate() {
@@ -64,7 +65,7 @@ impl Postgres {
     async fn prepare(&self, session: Session) -> std::result::Result<(Session, Statement), Failure> {
         let real = columns(&session, &self.table).await?;
         check(&self.table, &self.values, &real, Way::Read)?;
-        // A key that the column cannot hold has no row.
+        // The key type may be narrower or wider: a key that the column cannot hold simply has no row.
         check(&self.table, &self.keys, &real, Way::Written)
             .or_else(|_| check(&self.table, &self.keys, &real, Way::Read))?;
         let statement = session.prepare(&self.query(&real)?).await?;

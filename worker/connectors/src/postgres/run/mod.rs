@@ -1,10 +1,11 @@
-//! Opens tables in PostgreSQL. Each subtask has one connection, on a thread of its own.
+//! Opens tables in PostgreSQL. Each subtask has one connection, on its own thread.
 //!
-//! Values are text on their way in and out, so that PostgreSQL's own types read and write them: rows go there by COPY
-//! (`row`, `batch`), and come from there as JSON (`columns`). `session` is the way to the server, `refusal` sorts its errors.
+//! Values are transferred as text in both directions, so that PostgreSQL's own types parse and print them: rows are
+//! written with COPY (`row`, `batch`), and read as JSON (`columns`). `session` is the connection to the server, and
+//! `refusal` classifies its errors.
 //!
-//! `sink` gathers rows, `held` keeps those that wait for their checkpoint, `writer` writes a batch. `source` hands over what
-//! `pages` reads. `lookup` asks for many keys at a time.
+//! `sink` buffers rows, `held` stores those that wait for their checkpoint, and `writer` writes a batch. `source`
+//! passes on what `pages` reads. `lookup` queries many keys at a time.
 
 mod batch;
 mod columns;

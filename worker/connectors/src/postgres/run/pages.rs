@@ -1,9 +1,9 @@
-//! Reads a table by a column that grows, a page at a time, on a thread of its own.
+//! Reads a table in the order of an increasing column, a page at a time, on its own thread.
 //!
-//! While the table is followed, a row may be committed after others with a larger value. So each look at the table goes in three
-//! steps: note the largest value; wait until all transactions that write to the table at this moment have ended, and for
-//! `'scan.delay'`; then read up to that value. A row that got its value from a sequence while it was inserted is never missed:
-//! its transaction held a lock on the table before a larger value was there.
+//! While the table is followed, a row may be committed after others with a larger value. So each poll has three steps:
+//! note the largest value; wait until all transactions that are writing to the table at this moment have ended, and for
+//! `'scan.delay'`; then read up to that value. A row that got its value from a sequence while it was inserted is never
+//! missed: its transaction held a lock on the table before a larger value existed.
 
 use super::columns::{Real, Way, check, columns, find, from_text, json_row};
 use super::session::{Dialler, Failure, Session};
@@ -20,32 +20,33 @@ use std::collections::HashSet;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
-/// Between two looks at transactions that still write.
+/// Interval for polling the transactions that are still writing.
 const LOOK_MS: u64 = 50;
 
-/// People are told of transactions that are waited for so long.
+/// Transactions that are awaited for this long are reported to the user.
 const LONG_MS: u64 = 5_000;
 const HELD_UP: &str = "new rows wait for a transaction that writes to the table and may have older ones";
 
-/// Rows with the same value in the column, and without a PRIMARY KEY to tell them apart, come together.
+/// Maximum size of a page. Rows with the same value in the column, and no PRIMARY KEY to distinguish them, must be read
+/// in one page.
 const ROWS_MAX: usize = 1_000_000;
 
-/// How far the table is read.
+/// The read position in a PostgreSQL table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     pub version: u32,
-    /// Texts of the last row's columns by which it is read; none: nothing is read yet.
+    /// The ordering columns of the last row read, as strings; empty: nothing is read yet.
     pub after: Vec<String>,
-    /// Where a table that is read once ends. The largest value at the first start.
+    /// The end of a table that is read once: the largest value at the first start.
     pub until: Option<String>,
-    /// All of it is read.
+    /// The whole table was read.
     pub ended: bool,
 }
 
-/// Some rows, and the position behind them.
+/// A page of rows, and the read position after them.
 #[derive(Debug)]
 pub struct Page {
-    /// JSON objects.
+    /// The rows as JSON objects.
     pub rows: Vec<String>,
     pub position: Position,
 }
@@ -53,13 +54,13 @@ pub struct Page {
 pub struct Reader {
     pub dialler: Dialler,
     pub table: TableName,
-    /// Columns that are asked for.
+    /// The columns to select.
     pub fields: Vec<Field>,
-    /// Rows are read by these: the column that grows, then the PRIMARY KEY.
+    /// The ordering columns: the increasing column, then the PRIMARY KEY.
     pub order: Vec<String>,
-    /// The PRIMARY KEY is among them: no two rows are alike in all.
+    /// The ordering columns include the PRIMARY KEY, so no two rows are equal in all of them.
     pub is_unique: bool,
-    /// None: the table is read once.
+    /// Poll interval. None: the table is read once.
     pub interval_ms: Option<u64>,
     pub delay_ms: u64,
     pub fetch_rows: usize,
@@ -68,29 +69,29 @@ pub struct Reader {
     pub chance: SmallRng,
 }
 
-/// One connection, and what it knows of the table.
+/// A connection, with the database's description of the ordering columns.
 struct Connection {
     session: Session,
     order: Vec<Real>,
 }
 
-/// What one look at the table comes to.
+/// The result of one poll of the table.
 enum Looked {
     Page(Page),
-    /// Nothing new.
+    /// There are no new rows to read yet.
     Nothing,
 }
 
-/// Up to which value rows may be read now.
+/// The value up to which rows may be read now.
 #[derive(Clone, Debug)]
 struct Bound {
     value: String,
-    /// Rows with the value itself, too.
+    /// Rows with exactly this value may be read too.
     inclusive: bool,
 }
 
 impl Reader {
-    /// Until the table is read, or nobody takes the pages any more. `left` disconnects then.
+    /// Runs until the table is read, or the source is dropped, which disconnects `left`.
     pub fn run(mut self, pages: &SyncSender<Result<Page>>, left: &Receiver<()>) {
         let (mut connection, mut bound) = (None, None);
         let mut attempts = Attempts::new(Policy { retries_max: None });
@@ -112,14 +113,14 @@ impl Reader {
                             0
                         }
                         Looked::Nothing => match bound {
-                            // Transactions are waited for.
+                            // Open transactions are being awaited.
                             Some(_) => LOOK_MS,
                             None => self.interval_ms.unwrap_or(LOOK_MS),
                         },
                     }
                 }
                 Err(Trouble::Never(error)) => {
-                    // Nobody takes it when the task has gone.
+                    // Sending fails only if the task has ended.
                     let _ = pages.send(Err(error));
                     return;
                 }
@@ -187,7 +188,7 @@ impl Reader {
         }
         if waiting.is_none() {
             let Some(value) = self.newest(connection).await? else { return Ok(Looked::Nothing) };
-            // Others may follow with the same value, unless that has been given time.
+            // More rows with the same value may follow, unless the column is unique or a delay gives them time.
             let inclusive = connection.order[0].unique || self.delay_ms > 0;
             let bound = Bound { value, inclusive };
             if !self.is_new(connection, &bound).await? {
@@ -225,7 +226,7 @@ impl Reader {
         Ok(connection.session.query(&sql, &parameters(&values)).await?[0].get(0))
     }
 
-    /// Transactions that write to the table.
+    /// The transactions that are writing to the table.
     async fn writers(&self, connection: &Connection) -> std::result::Result<HashSet<String>, Failure> {
         const WRITERS: &str = "SELECT virtualtransaction FROM pg_locks
             WHERE locktype = 'relation' AND relation = $1::text::regclass AND granted AND pid IS DISTINCT FROM pg_backend_pid()
@@ -235,7 +236,7 @@ impl Reader {
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 
-    /// Rows behind the position and up to the bound, and the values of the condition.
+    /// The SQL condition for rows after the position and up to the bound, and its parameter values.
     fn filter(&self, connection: &Connection, bound: &Bound) -> (String, Vec<String>) {
         let typed = |at: usize, column: &Real| from_text(&format!("${at}::text"), None, &column.ty);
         let compared = if bound.inclusive { "<=" } else { "<" };
@@ -251,7 +252,7 @@ impl Reader {
         (filter, values)
     }
 
-    /// `ended` in its position: no row up to the bound is left.
+    /// Reads one page. `ended` in its position means that no row up to the bound is left.
     async fn page(&self, connection: &Connection, bound: &Bound) -> std::result::Result<Page, Failure> {
         let (filter, values) = self.filter(connection, bound);
         let names: Vec<String> = self.order.iter().map(|name| format!("t.{}", quoted(name))).collect();
@@ -270,14 +271,16 @@ impl Reader {
             let is_last = found.len() < limit;
             let mut whole = found.len();
             if !is_last && !self.is_unique {
-                // Rows that are alike are not torn apart: the position could not tell them.
+                // Never split rows with equal ordering values across pages: the position could not distinguish them.
                 let last = found.last().map(key);
                 whole = found.iter().rposition(|row| Some(key(row)) != last).map_or(0, |at| at + 1);
             }
             if whole == 0 && !is_last {
                 if limit >= ROWS_MAX {
                     let what = format!("more than {ROWS_MAX} rows have the same `{}`", self.order[0]);
-                    return Err(Error::invalid(format!("{what}, expected a PRIMARY KEY that tells them apart")).into());
+                    return Err(
+                        Error::invalid(format!("{what}, expected a PRIMARY KEY that distinguishes them")).into()
+                    );
                 }
                 limit *= 2;
                 continue;
@@ -291,13 +294,13 @@ impl Reader {
     }
 }
 
-/// New rows, and the transactions that may still add some before them.
+/// A bound for new rows, and the open transactions that may still insert rows before it.
 struct Waiting {
     bound: Bound,
     writers: HashSet<String>,
-    /// Of `'scan.delay'`.
+    /// The remaining part of `'scan.delay'`.
     left_ms: u64,
-    /// So often the transactions were still there.
+    /// Number of polls spent waiting so far.
     looks: u64,
 }
 

@@ -1,9 +1,9 @@
-//! What an error of PostgreSQL means for a job, and how people are told.
+//! Classifies an error of PostgreSQL as temporary or permanent, and builds its message for users.
 
 use tokio_postgres::error::{DbError, SqlState};
 
 pub struct Refusal {
-    /// The same again may succeed later.
+    /// A retry may succeed.
     pub passes: bool,
     pub text: String,
 }
@@ -15,15 +15,15 @@ impl Refusal {
     }
 }
 
-/// By the classes of the SQL standard: connections, transactions that met another one, resources, a server that stops, starts or
-/// is a replica now.
+/// Whether the SQLSTATE is temporary, by its class: connection errors, transaction conflicts, lack of resources, or a
+/// server that is stopping, starting or now a replica.
 fn passes(code: &str) -> bool {
     const CLASSES: [&str; 5] = ["08", "40", "53", "57", "58"];
     const OTHERS: [&str; 3] = ["25006", "25P03", "55P03"];
     CLASSES.iter().any(|class| code.starts_with(class)) || OTHERS.contains(&code)
 }
 
-/// The column and the value are in the server's context: `COPY edgeflow_rows, line 3, column v: "x"`.
+/// Builds the message. The column and the value are in the server's context: `COPY edgeflow_rows, line 3, column v: "x"`.
 fn words(message: &str, detail: Option<&str>, context: Option<&str>, column: Option<&str>, code: &SqlState) -> String {
     let mut text = message.to_owned();
     let place = context.and_then(|context| context.lines().next()?.split_once(", column ").map(|(_, place)| place));
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_are_told_the_column_the_value_and_what_the_server_said() {
+    fn message_has_column_value_and_server_text() {
         let plain = SqlState::from_code("22P02");
         let said = words(
             "invalid input syntax for type uuid: \"x\"",
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_by_itself_is_tried_again() {
+    fn temporary_errors_are_retried() {
         for code in ["08006", "40001", "40P01", "53300", "57P01", "57P03", "25006", "55P03"] {
             assert!(passes(code), "{code}");
         }

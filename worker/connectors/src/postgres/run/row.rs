@@ -1,5 +1,5 @@
-//! A row as a line of COPY's text format: values with tabs between them, `\N` for NULL, and behind a backslash what would end
-//! a value. Arrays are PostgreSQL's (`{1,2}`), ROWs and MAPs are JSON.
+//! Encodes a row as a line of COPY's text format: tab-separated values, `\N` for NULL, and delimiters escaped with a
+//! backslash. Arrays use PostgreSQL's syntax (`{1,2}`); ROWs and MAPs are JSON.
 
 use super::batch::Pending;
 use super::columns::item;
@@ -11,7 +11,7 @@ use arrow_array::RecordBatch;
 use ef_proto::schema::{DataType, Field, RowKind, Schema};
 
 pub struct Rows {
-    /// In the order of COPY: first those of the key.
+    /// The columns in COPY order, key columns first.
     columns: Vec<Column>,
     keys: usize,
     changelog: bool,
@@ -19,7 +19,7 @@ pub struct Rows {
 }
 
 struct Column {
-    /// In the batch.
+    /// The column's index in the batch.
     at: usize,
     field: Field,
     cell: Cell,
@@ -41,7 +41,7 @@ impl Cell {
         }
     }
 
-    /// A value that is not NULL.
+    /// Writes a value that is not NULL.
     fn write(&self, view: &View<'_>, row: usize, out: &mut Vec<u8>) {
         match (self, &view.values) {
             (Cell::Bytes, Values::Bytes(bytes)) => {
@@ -85,7 +85,7 @@ impl Cell {
 }
 
 impl Rows {
-    /// `schema` without `_op`; `keys`: positions of the PRIMARY KEY's columns, if rows are written by it.
+    /// `schema` excludes `_op`; `keys`: indices of the PRIMARY KEY's columns, if rows are upserted by it.
     pub fn new(schema: &Schema, keys: &[usize], changelog: bool) -> Rows {
         let others = (0..schema.len()).filter(|at| !keys.contains(at));
         let column = |at: usize| {
@@ -96,13 +96,13 @@ impl Rows {
         Rows { columns, keys: keys.len(), changelog, value: Vec::new() }
     }
 
-    /// In the order of COPY, those of the key first.
+    /// The fields in COPY order, key columns first.
     pub fn fields(&self) -> Vec<Field> {
         self.columns.iter().map(|column| column.field.clone()).collect()
     }
 
-    /// Hands over all rows. Behind each `full` may take those that wait; not between -U and +U: for a moment there would be no
-    /// row.
+    /// Adds all rows to `pending`. After each row `full` may flush them, except between -U and +U, where the row would
+    /// briefly be missing.
     pub fn each(
         &mut self,
         batch: &RecordBatch,
@@ -122,7 +122,8 @@ impl Rows {
         Ok(())
     }
 
-    /// Appends the line without its end, and says where the key's values end. Of a deleted row only the key is written.
+    /// Appends the line without its line break, and returns where the key's values end. For a deleted row only the key
+    /// is written.
     fn write(&mut self, views: &[View<'_>], row: usize, deleted: bool, out: &mut Vec<u8>) -> usize {
         let mut key_end = out.len();
         for (at, (column, view)) in self.columns.iter().zip(views).enumerate() {

@@ -1,5 +1,5 @@
-//! Connections to one server, and calls on them. All of it runs on the caller's thread, and no call waits for longer than the
-//! table's timeouts.
+//! Connections to one server, and calls on them. Everything runs on the caller's thread, and no call waits longer than
+//! the table's timeouts.
 
 use super::refusal::Refusal;
 use crate::Place;
@@ -29,33 +29,33 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto::ring};
 
-/// Texts of values are the same whatever the server's settings are. A transaction whose client has vanished ends soon.
+/// Session settings: values have the same text form on every server, and a transaction whose client has vanished ends soon.
 const BEGIN: &str = "SET datestyle = 'ISO'; SET timezone = 'UTC'; SET extra_float_digits = 1; SET intervalstyle = 'postgres'; \
                      SET tcp_keepalives_idle = 10; SET tcp_keepalives_interval = 5; SET tcp_keepalives_count = 3; \
                      SET idle_in_transaction_session_timeout = '60s'";
 
-/// Bytes that COPY hands over at a time.
+/// Bytes that COPY sends at a time.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Makes connections. Secrets are kept by name: a rotated one is taken with the next connection.
+/// Opens connections to a PostgreSQL server. Secrets are resolved for each connection, so that it uses rotated ones.
 pub struct Dialler {
     server: Server,
-    /// How the server's people see the connection.
+    /// The `application_name` that the server's administrators see.
     application: String,
     secrets: Secrets,
     guard: Guard,
-    /// Secrets of the connection.
+    /// Masks the secrets of the current connection.
     masks: Masks,
     runtime: Runtime,
 }
 
-/// One connection.
+/// A connection to PostgreSQL, with a timeout for each call.
 pub struct Session {
     client: Client,
     silence: Duration,
 }
 
-/// Why a call has failed.
+/// Why a call to PostgreSQL has failed.
 pub enum Failure {
     Postgres(tokio_postgres::Error),
     Silent(Duration),
@@ -92,7 +92,7 @@ async fn within<T, E: Into<Failure>>(
 }
 
 impl Dialler {
-    /// Does not connect. Its secrets must be there.
+    /// Creates the dialler without connecting. Fails if a secret is missing.
     pub fn new(server: &Server, application: String, place: &Place) -> Result<Dialler> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let dialler = Dialler {
@@ -113,7 +113,7 @@ impl Dialler {
         template.as_ref().map(|template| self.secrets.reveal(template)).transpose()
     }
 
-    /// What is said, without secrets, and of which server.
+    /// Prefixes a message with the server, and masks its secrets.
     pub fn tell(&self, what: impl std::fmt::Display) -> String {
         format!("{}: {}", self.server.describe(), self.masks.hide(&what.to_string()))
     }
@@ -126,7 +126,7 @@ impl Dialler {
         Trouble::Never(Error::new(code, self.tell(what)))
     }
 
-    /// Runs calls to their end. After an error their connection is not used again.
+    /// Runs calls to completion. After an error their connection must not be reused.
     pub fn run<T>(&self, calls: impl Future<Output = Called<T>>) -> std::result::Result<T, Trouble> {
         self.runtime.block_on(calls).map_err(|failure| self.sort(failure))
     }
@@ -143,7 +143,7 @@ impl Dialler {
                 None => {
                     let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}"));
                     let what = format!("{error}{}", cause.unwrap_or_default());
-                    // Such as a password that is asked for and not given.
+                    // These errors are permanent, for example a password that is required but not given.
                     let lasts = what.starts_with("invalid configuration") || what.starts_with("authentication error");
                     if lasts { self.never(Code::Invalid, what) } else { self.later(what) }
                 }
@@ -152,7 +152,7 @@ impl Dialler {
     }
 
     pub fn connect(&mut self) -> std::result::Result<Session, Trouble> {
-        // A secret that is being replaced may be away for a moment.
+        // A secret that is being rotated may be missing for a moment.
         let revealed = (self.reveal(&self.server.username), self.reveal(&self.server.password), self.roots());
         let (username, password, roots) = match revealed {
             (Ok(username), Ok(password), Ok(roots)) => (username, password, roots),
@@ -188,7 +188,7 @@ impl Dialler {
             }
             Some(tls) => {
                 let name = ServerName::try_from(host.clone());
-                let name = name.map_err(|_| Error::invalid(format!("`{host}` is no name that TLS can check")))?;
+                let name = name.map_err(|_| Error::invalid(format!("`{host}` is not a name that TLS can check")))?;
                 let (client, connection) = config.connect_raw(socket, Tls { config: tls, name }).await?;
                 tokio::spawn(connection);
                 client
@@ -198,7 +198,7 @@ impl Dialler {
         Ok(Session { client, silence: Duration::from_millis(self.server.command_timeout_ms) })
     }
 
-    /// None: the connection is not encrypted.
+    /// The TLS configuration. None: the connection is not encrypted.
     fn roots(&self) -> Result<Option<Arc<ClientConfig>>> {
         if !self.server.tls {
             return Ok(None);
@@ -228,7 +228,7 @@ impl Dialler {
 }
 
 impl Session {
-    /// Statements without values.
+    /// Executes statements without parameters.
     pub async fn execute(&self, sql: &str) -> Called<()> {
         within(self.silence, self.client.batch_execute(sql)).await
     }
@@ -245,7 +245,7 @@ impl Session {
         within(self.silence, self.client.query(statement, values)).await
     }
 
-    /// COPY … FROM STDIN.
+    /// Runs `COPY … FROM STDIN` with this data.
     pub async fn copy(&self, statement: &Statement, mut text: Bytes) -> Called<()> {
         let mut sink = pin!(within(self.silence, self.client.copy_in::<_, Bytes>(statement)).await?);
         while !text.is_empty() {
@@ -256,7 +256,7 @@ impl Session {
     }
 }
 
-/// How the client library gets its TLS.
+/// Adapts rustls to the TLS interface of the client library.
 struct Tls {
     config: Arc<ClientConfig>,
     name: ServerName<'static>,

@@ -1,5 +1,6 @@
-//! The sink: rows are gathered until there are enough, or they have waited long enough, or a barrier comes. A barrier waits until
-//! they are written. With `'exactly-once'` they wait for their checkpoint instead, and no barrier waits for the server.
+//! The PostgreSQL sink: rows are buffered until there are enough, they have waited long enough, or a barrier arrives. A
+//! barrier waits until they are written. With `'exactly-once'` they wait for their checkpoint instead, and no barrier
+//! waits for the server.
 
 use super::batch::{Batch, Chunk, Pending};
 use super::held::{BYTES_MAX, Held, unique};
@@ -20,25 +21,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Rows that wait are part of the checkpoint's manifest, if they are no more than this; else a file beside it.
+/// Up to this size, uncommitted rows are stored in the checkpoint's manifest; above it, in a separate file.
 const INLINE_BYTES: usize = 32 << 10;
 
 pub struct PostgresSink {
     rows: Rows,
     pending: Pending,
     outbox: Outbox<Batch>,
-    /// Rows wait for their checkpoint.
+    /// With exactly-once, the rows that wait for their checkpoint.
     held: Option<Held>,
     written: Arc<AtomicU64>,
-    /// Rows of the checkpoint that this deployment has started from may still be on their way.
+    /// Rows restored from the checkpoint may not be written yet.
     restored: bool,
     settings: Settings,
     table: String,
-    /// For names of files in the store.
+    /// A unique id for the names of files in the checkpoint store.
     uid: String,
     sequence: u64,
     now_ms: i64,
-    /// Since when the oldest row waits.
+    /// When the oldest buffered row arrived.
     since_ms: Option<i64>,
     bytes_written: u64,
 }
@@ -59,7 +60,7 @@ impl PostgresSink {
         let written = writer.written();
         let outbox = start(writer, Policy { retries_max: settings.sink.max_retries }, place, "postgres")?;
         let (is_restored, mut first) = (!restored.is_empty(), vec![Batch::default()]);
-        // An empty batch makes the connection, so that a table that does not fit is found at once.
+        // The empty first batch opens the connection, so that a mismatched table is detected at once.
         first.extend(restored);
         outbox.preload(first);
         Ok(PostgresSink {
@@ -94,7 +95,7 @@ impl PostgresSink {
     }
 }
 
-/// The old subtasks' rows that this one writes. They are recorded, and may be written already.
+/// The rows of old subtasks that this subtask writes. Their checkpoint has completed, and they may be written already.
 fn restored(place: &Place, restore: &SinkRestore<'_>) -> Result<Vec<Batch>> {
     let mine = restore.blobs.iter().skip(place.index as usize).step_by(place.parallelism.max(1) as usize);
     let file = |name: &str| {
@@ -120,7 +121,7 @@ impl Sink for PostgresSink {
             let Some(held) = held else { return outbox.push(Batch { chunks: vec![chunk], mark: None }) };
             held.add(chunk)?;
             if held.bytes() > BYTES_MAX && held.unwritten().is_some() {
-                // The server is slow or away: the task waits until it has the rows of completed checkpoints.
+                // The server is slow or unreachable: block until it has the rows of completed checkpoints.
                 outbox.settle()?;
                 held.written(written.load(Ordering::Acquire));
             }
@@ -144,7 +145,8 @@ impl Sink for PostgresSink {
             self.outbox.settle()?;
             return Ok((Vec::new(), None));
         }
-        // Were the next checkpoint to complete before them, newer rows of their keys, in another subtask, could be written first.
+        // Write the restored rows first: if the next checkpoint completed before that, another subtask could write
+        // newer rows of the same keys ahead of them.
         if std::mem::take(&mut self.restored) {
             self.outbox.settle()?;
         }
@@ -187,7 +189,7 @@ impl Sink for PostgresSink {
         Ok(held.unwritten().map_or(Published::All, |first| Published::UpTo(Epoch(first.0 - 1))))
     }
 
-    /// Never waits: a batch for which there is no room is written at a later tick.
+    /// Never blocks: if the queue is full, the batch is written at a later tick.
     fn on_clock(&mut self, now_ms: i64) -> Result<()> {
         self.now_ms = now_ms;
         let interval_ms = self.settings.sink.flush_interval_ms;
@@ -201,7 +203,7 @@ impl Sink for PostgresSink {
         self.held.as_mut().is_some_and(Held::wants_checkpoint)
     }
 
-    /// While the server is away, and what waits for it is half of what may.
+    /// True when the waiting rows exceed half of their limit, as happens while the server is unreachable.
     fn lacks_room(&mut self) -> Result<bool> {
         Ok(self.held.as_ref().is_some_and(|held| held.bytes() > BYTES_MAX / 2))
     }

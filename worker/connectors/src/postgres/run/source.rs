@@ -1,4 +1,5 @@
-//! The source: pages that `pages` reads become batches. The first subtask reads the table, the others have nothing to do.
+//! The PostgreSQL source: turns the pages that `pages` reads into batches. The first subtask reads the table; the
+//! others are idle.
 
 use super::pages::{Page, Position, Reader};
 use super::session::Dialler;
@@ -18,7 +19,7 @@ use std::time::Duration;
 
 const VERSION: u32 = 1;
 
-/// Pages that wait for the task: one is read while another is worked on.
+/// Number of pages queued for the task, so that one is read while another is processed.
 const PAGES: usize = 1;
 
 pub struct PostgresSource {
@@ -30,7 +31,7 @@ pub struct PostgresSource {
 }
 
 enum Phase {
-    /// Another subtask reads. The task has been told, or not yet.
+    /// Another subtask reads the table. The flag: idleness was reported to the task.
     Idle(bool),
     Unopened(Reading),
     Running(Reading),
@@ -40,7 +41,7 @@ enum Phase {
 
 struct Reading {
     pages: Receiver<Result<Page>>,
-    /// Its end tells the thread to leave.
+    /// Dropping this sender stops the reading thread.
     _left: SyncSender<()>,
 }
 
@@ -55,7 +56,7 @@ impl PostgresSource {
         let (place, bounded) = (opening.place, settings.scan.interval_ms.is_none());
         let mut position = Position { version: VERSION, ..Position::default() };
         if let Some(blob) = restored.iter().find(|blob| !blob.is_empty()) {
-            let what = || format!("the position of source `{}` does not read back", source.table);
+            let what = || format!("the position of source `{}` cannot be decoded", source.table);
             position = serde_json::from_slice(blob).corrupt(what)?;
             check_version(&format!("source `{}`", source.table), position.version, VERSION)?;
         }
@@ -89,11 +90,11 @@ impl PostgresSource {
         Ok(PostgresSource { table: source.table.clone(), bounded, decoder, position, phase })
     }
 
-    /// All rows of a page are one batch, since there is one position for them.
+    /// All rows of a page form one batch, because they share one position.
     fn batch(&mut self, page: &Page) -> Result<RecordBatch> {
         let mut batches = Vec::new();
         for row in &page.rows {
-            // A column of type json may have line ends between its parts.
+            // A column of type json may contain line breaks, which the decoder must not see.
             let mut line: Vec<u8> = row.bytes().map(|b| if matches!(b, b'\n' | b'\r') { b' ' } else { b }).collect();
             line.push(b'\n');
             loop {
@@ -137,7 +138,7 @@ impl Source for PostgresSource {
                         return Ok(Polled::Wait(5));
                     }
                     Err(RecvTimeoutError::Disconnected) => {
-                        let what = format!("the thread that reads table `{}` has gone", self.table);
+                        let what = format!("the thread that reads table `{}` has ended", self.table);
                         return Err(Error::new(Code::Internal, what));
                     }
                 };

@@ -1,11 +1,11 @@
-//! Writes batches to the table: rows without a key by COPY into it, others by COPY into a temporary table, from where they
-//! replace or delete those of their key. A hypertable of TimescaleDB needs nothing else.
+//! Writes batches to the table: rows without a key by COPY into it, and rows with a key by COPY into a temporary table,
+//! from which they are upserted or deleted. This also works for a TimescaleDB hypertable.
 //!
-//! Rows with a mark are written once: the mark goes into a table beside them, in the same transaction, and where it is already
-//! there, so are they. Two transactions with the same mark wait for each other at it.
+//! Rows with a commit mark are written exactly once: the mark is inserted into a separate table in the same
+//! transaction, so if the mark already exists, so do the rows. Two transactions with the same mark serialise on it.
 //!
-//! Others are written again after a failure. So before a connection writes, those of this job's past are ended: what they would
-//! still write is older than what we write.
+//! Other rows are written again after a failure. So before a connection writes, this job's stale connections are
+//! terminated: anything that they might still write is older than the new rows.
 
 use super::batch::{Batch, Mark};
 use super::columns::{Way, check, columns};
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio_postgres::Statement;
 
-/// Where changed rows are before they go into the table. Each connection has its own.
+/// The temporary table that stages changed rows. Each connection has its own.
 const STAGE: &str = "pg_temp.edgeflow_rows";
 
 pub struct Writer {
@@ -32,9 +32,9 @@ pub struct Writer {
     marks: Option<TableName>,
     rivals: String,
     incarnation: u64,
-    /// The newest epoch of ours that is written.
+    /// The newest epoch of this writer that is written.
     written: Arc<AtomicU64>,
-    /// Its epochs are counted in `written`.
+    /// The name in this writer's own marks, whose epochs `written` tracks.
     writer: String,
 }
 
@@ -45,9 +45,9 @@ struct Connection {
 
 struct Target {
     table: TableName,
-    /// In the order of COPY.
+    /// The fields in COPY order.
     fields: Vec<Field>,
-    /// So many of them are the key.
+    /// The number of leading fields that form the key.
     keys: usize,
 }
 
@@ -92,8 +92,9 @@ impl Target {
     }
 }
 
-/// Connections are named `edgeflow:<job and operator>:<incarnation>:<subtask>`. Ends those of earlier incarnations, and older
-/// ones of this subtask. Returns how many it has ended, and the newest incarnation that is newer than ours.
+/// SQL that terminates the connections of earlier incarnations, and older ones of this subtask; connections are named
+/// `edgeflow:<job and operator>:<incarnation>:<subtask>`. It returns how many it has terminated, and the newest
+/// incarnation that is newer than this one.
 fn rivals(family: u64, incarnation: u64, subtask: u32) -> String {
     format!(
         "SELECT count(CASE WHEN incarnation < {incarnation} OR incarnation = {incarnation} AND subtask = {subtask} \
@@ -107,8 +108,8 @@ fn rivals(family: u64, incarnation: u64, subtask: u32) -> String {
 }
 
 impl Writer {
-    /// Does not connect. `fields`: in the order of COPY, `keys` of them first. `writer`: the name in our own marks; None: no row
-    /// has one.
+    /// Creates the writer without connecting. `fields`: in COPY order, the first `keys` being the key. `writer`: the
+    /// name in its own commit marks; None: no row has a mark.
     pub fn new(
         settings: &Settings,
         fields: Vec<Field>,
@@ -150,9 +151,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Everything that can be wrong with the table is found here, before there are rows.
+    /// Prepares a new connection. Every problem with the table is detected here, before there are rows.
     async fn prepare(&self, session: Session) -> std::result::Result<Connection, Failure> {
-        // What we are told is written has to be on the server's disk.
+        // A commit must be on the server's disk when it is acknowledged.
         const DURABLE: &str = "SELECT set_config('synchronous_commit', 'on', false) \
                                WHERE current_setting('synchronous_commit') = 'off'";
         session.execute(DURABLE).await?;
@@ -166,7 +167,7 @@ impl Writer {
         if let Some(marks) = &self.marks {
             let found = session.query("SELECT to_regclass($1::text) IS NOT NULL", &[&marks.to_string()]).await?;
             if !found[0].get::<_, bool>(0) {
-                // Two that create it at a time would get in each other's way.
+                // The advisory lock keeps two subtasks from creating the table concurrently.
                 let create = format!(
                     "BEGIN; SELECT pg_advisory_xact_lock({}); \
                      CREATE TABLE IF NOT EXISTS {marks} (writer text PRIMARY KEY, epoch bigint NOT NULL, \
@@ -222,7 +223,7 @@ impl Writer {
         session.execute("COMMIT").await
     }
 
-    /// False: the rows are there.
+    /// Inserts the commit mark. False: the rows were already written.
     async fn mark(&self, session: &Session, Mark { writer, epoch }: &Mark) -> std::result::Result<bool, Failure> {
         let marks = self.marks.as_ref();
         let marks = marks.ok_or_else(|| Error::new(Code::Internal, "rows have a mark and there is no table for it"))?;

@@ -1,4 +1,4 @@
-//! Rows and what is sent for them.
+//! Tests of the commands that are sent for rows.
 
 use super::*;
 use arrow_array::{ArrayRef, Float64Array, Int8Array, Int64Array, StringArray};
@@ -58,7 +58,7 @@ fn json() -> Format {
     Format::Json(Json::default())
 }
 
-/// The commands as lines of words.
+/// The commands for a batch, each as one line of words.
 fn sent(options: &RedisSink, format: Option<&Format>, keys: &[usize], batch: &RecordBatch) -> Result<Vec<String>> {
     let mut rows = Rows::new(options, format, &schema(), keys, true, "t")?;
     let mut pending = Pending::new(options.mode.upserts());

@@ -1,4 +1,4 @@
-//! What a server's answers mean, against one that says what the test wants.
+//! Tests of how replies are handled, against a mock server that the test controls.
 
 use super::super::row::tests::options;
 use super::*;
@@ -11,7 +11,8 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, sync_channel};
 
-/// Answers each command by what `answer` says to its words, and tells them. None: it hangs up.
+/// A mock server that replies to each command with the result of `answer`, and reports the commands. None: it closes
+/// the connection.
 fn fake(answer: impl Fn(&[String]) -> Option<String> + Send + 'static) -> (u16, Receiver<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("bound").port();
@@ -21,7 +22,7 @@ fn fake(answer: impl Fn(&[String]) -> Option<String> + Send + 'static) -> (u16, 
             let mut socket = BufReader::new(socket.expect("a connection"));
             while let Some(words) = take(&mut socket) {
                 let answered = answer(&words);
-                // The test may have seen enough.
+                // The test may have dropped the receiver.
                 let _ = say.send(words);
                 match answered {
                     Some(text) => socket.get_mut().write_all(text.as_bytes()).unwrap_or_default(),
@@ -49,7 +50,7 @@ fn take(socket: &mut BufReader<TcpStream>) -> Option<Vec<String>> {
         .collect()
 }
 
-/// What any server says to what comes before the first batch.
+/// The normal replies to the setup commands that precede the first batch.
 fn polite(words: &[String]) -> Option<String> {
     Some(match (words[0].as_str(), words.get(1).map(String::as_str)) {
         ("CLIENT", Some("ID")) => ":7\r\n".into(),
@@ -90,7 +91,7 @@ fn batch_is_delivered_over_one_connection_that_has_a_name() {
 }
 
 #[test]
-fn refusals_name_the_key_and_only_some_pass() {
+fn errors_name_the_key_and_only_some_are_retried() {
     for (answer, passes, expected) in [
         ("-WRONGTYPE Operation against a key holding the wrong kind of value", false, "HSET of key `k`: WRONGTYPE"),
         ("-OOM command not allowed when used memory > 'maxmemory'.", false, "HSET of key `k`: OOM command not allowed"),
@@ -117,7 +118,7 @@ fn refusals_name_the_key_and_only_some_pass() {
 }
 
 #[test]
-fn connection_that_breaks_is_made_anew_and_the_batch_sent_again() {
+fn broken_connection_is_reopened_and_the_batch_resent() {
     let broken = std::sync::atomic::AtomicBool::new(false);
     let (port, _said) = fake(move |words| match words[0].as_str() {
         "SET" if !broken.swap(true, std::sync::atomic::Ordering::Relaxed) => None,
@@ -130,7 +131,7 @@ fn connection_that_breaks_is_made_anew_and_the_batch_sent_again() {
 }
 
 #[test]
-fn server_that_says_nothing_is_given_up_after_the_timeout() {
+fn silent_server_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let options = options(RedisMode::Hash).server;
     let port = listener.local_addr().expect("bound").port();
@@ -140,7 +141,7 @@ fn server_that_says_nothing_is_given_up_after_the_timeout() {
 }
 
 #[test]
-fn earlier_deployments_are_cut_off_and_a_newer_one_is_given_way() {
+fn earlier_deployments_are_killed_and_a_newer_one_wins() {
     for (incarnation, gives_way) in [(0, false), (2, true)] {
         let job = place();
         let family = hash_bytes(format!("{}/{}", job.job, job.operator).as_bytes());
@@ -185,7 +186,7 @@ fn wrong_password_is_an_error_that_does_not_show_it() {
 }
 
 #[test]
-fn address_that_nobody_may_reach_is_refused() {
+fn forbidden_address_is_refused() {
     let options = RedisServer { host: "169.254.169.254".into(), ..options(RedisMode::Hash).server };
     let mut server = Server::new(&options, &place()).expect("no secrets are needed");
     let outcome = server.carry(&mut batch(&[&["SET", "k", "1"]]));

@@ -1,4 +1,4 @@
-//! Against librdkafka's own mock of a broker, which can be told what to answer: what a real one answers for a moment only.
+//! Tests against librdkafka's mock broker, which can inject the errors that a real broker returns only briefly.
 
 use super::super::refusal::{BATCH_BYTES, Refusal};
 use super::super::spool::{Held, Spool};
@@ -31,7 +31,7 @@ fn transactions(cluster: &Cluster, patience: Patience) -> Transactions {
     Transactions::new(whose, config.clone(), config, Partitions::new(SinkPartitioner::Default, 0), patience)
 }
 
-/// A group's coordinator is away at the wrong moment, and no connection will change its state to say that it is back.
+/// Makes a group's coordinator unreachable at the wrong moment, with no later connection change to signal its recovery.
 fn lose_the_coordinator(cluster: &Cluster) {
     cluster.request_errors(RDKafkaApiKey::FindCoordinator, &[RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_COORDINATOR; 1]);
 }
@@ -44,9 +44,9 @@ fn reason(done: Done<Mark>) -> String {
 }
 
 #[test]
-fn a_marker_that_the_library_forgets_to_send_is_given_up_and_sent_by_the_next_producer() {
+fn marker_that_the_library_never_sends_is_sent_by_the_next_producer() {
     let (cluster, stop) = (cluster(), AtomicBool::new(false));
-    // On a slow machine the library may ask for the transaction's own coordinator then, and is none the worse.
+    // On a slow machine the injected error may hit the lookup of the transaction coordinator instead, which is harmless.
     let forgotten = (0..20).find_map(|_| {
         let mut slot = transactions(&cluster, Patience { marker: 4, ..Patience::default() });
         slot.fence(BATCH_BYTES, &stop).expect("the first fence");
@@ -62,12 +62,12 @@ fn a_marker_that_the_library_forgets_to_send_is_given_up_and_sent_by_the_next_pr
     slot.patience = Patience::default();
     slot.fence(BATCH_BYTES, &stop).expect("the second fence");
     assert_eq!(slot.read_marker().expect("still no marker"), None);
-    // That it is there afterwards a mock does not know: `tests/kafka_sink.rs`.
+    // The mock cannot show that the marker is stored afterwards; `tests/kafka_sink.rs` checks that.
     slot.commit(0, Mark::whole(7), &[], &stop).expect("the second producer's commit");
 }
 
 #[test]
-fn an_end_that_was_asked_for_again_over_another_connection_is_known() {
+fn end_request_repeated_on_another_connection_is_detected() {
     let (cluster, stop) = (cluster(), AtomicBool::new(false));
     let mut slot = transactions(&cluster, Patience::default());
     slot.fence(BATCH_BYTES, &stop).expect("the fence");
@@ -77,25 +77,25 @@ fn an_end_that_was_asked_for_again_over_another_connection_is_known() {
         slot.ended_twice()
     });
     assert!(commits.any(|twice| !twice), "a slow machine is so now and then");
-    // The broker has taken the request, and its connection breaks before the answer.
+    // The broker has accepted the request, and its connection breaks before the response.
     cluster.request_errors(RDKafkaApiKey::EndTxn, &[RDKafkaRespErr::RD_KAFKA_RESP_ERR__TRANSPORT]);
     assert_eq!(commits.next(), Some(true));
 }
 
 #[test]
-fn a_task_that_leaves_does_not_wait_for_a_marker() {
+fn cancelled_task_does_not_wait_for_a_marker() {
     let (cluster, stop) = (cluster(), AtomicBool::new(false));
-    // An hour.
+    // The timeout is an hour.
     let mut slot = transactions(&cluster, Patience { marker: 4 * 3600, ..Patience::default() });
     slot.fence(BATCH_BYTES, &stop).expect("the fence");
     slot.read_marker().expect("no marker");
     lose_the_coordinator(&cluster);
     stop.store(true, Ordering::Relaxed);
-    assert_eq!(reason(slot.commit(0, Mark::whole(7), &[], &stop)), "the task has left");
+    assert_eq!(reason(slot.commit(0, Mark::whole(7), &[], &stop)), "the task was cancelled");
 }
 
 #[test]
-fn a_batch_that_is_too_large_and_a_topic_that_nobody_knows_are_refusals_that_may_pass() {
+fn oversized_batch_and_unknown_topic_are_retriable() {
     let (cluster, stop) = (cluster(), AtomicBool::new(false));
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut spool = Spool::new(directory.path().into(), Held::default());
@@ -120,7 +120,7 @@ fn a_batch_that_is_too_large_and_a_topic_that_nobody_knows_are_refusals_that_may
 }
 
 #[test]
-fn people_are_told_of_silent_brokers_before_a_call_is_given_up() {
+fn silent_brokers_are_reported_before_a_call_times_out() {
     let (cluster, stop) = (cluster(), Arc::new(AtomicBool::new(false)));
     cluster.broker_down(1).expect("the mock obeys");
     let mut slot = transactions(&cluster, Patience::default());
