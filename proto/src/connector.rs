@@ -213,7 +213,7 @@ pub enum Format {
     AvroConfluent(AvroConfluent),
 }
 
-/// What happens to a row that cannot be decoded.
+/// How a row that cannot be decoded is handled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OnError {
     /// Stop the job with file, line and reason (the default).

@@ -153,12 +153,12 @@ mod tests {
             ),
             (
                 vec![at("oslo", false, one()), at("bergen", true, one())],
-                "32 open windows of 4 keys of `WindowAggregate(x)` are lost at sites `oslo`, `bergen`; `bergen` is away and may \
+                "32 open windows of 4 keys of `WindowAggregate(x)` are lost at sites `oslo`, `bergen`; `bergen` is offline and may \
                  have more by now",
             ),
             (
                 ["a", "b", "c", "d", "e"].map(|site| at(site, true, held("W", 1, 1))).to_vec(),
-                "5 open windows of 5 keys of `W` are lost at sites `a`, `b`, `c` and 2 more; 5 of them are away and may have more \
+                "5 open windows of 5 keys of `W` are lost at sites `a`, `b`, `c` and 2 more; 5 of them are offline and may have more \
                  by now",
             ),
         ];
@@ -202,7 +202,7 @@ mod tests {
         let many: Vec<StateMapping> = (0..7).map(|number| held(&format!("W{number}"), 2, 1)).collect();
         let text = summary(left(&many).lost).expect("it is lost");
         assert!(
-            text.starts_with("2 open windows of 1 key of `W0` are lost; ") && text.ends_with("; and so for 2 more")
+            text.starts_with("2 open windows of 1 key of `W0` are lost; ") && text.ends_with("; and 2 more")
         );
     }
 }

@@ -159,8 +159,9 @@ mod tests {
         let first_late = Some(LateRow { window_end_ms: 1_000, event_time_ms: 3_500 });
         let loads = [load(2, 10), SubtaskLoad { first_late, ..load(5, 0).with(Counter::LateRows, 4) }];
         let notices = notices(&plan, &loads.iter().collect::<Vec<_>>(), 0);
-        let text = "late rows of table `b`: 4 of 10 came when newer ones had left (op 5); the first was of 1970-01-01 \
-                    00:00:01, and event time was at 1970-01-01 00:00:03.500; a greater delay in WATERMARK FOR keeps such rows";
+        let text = "late rows of table `b`: 4 of 10 arrived after newer ones had been emitted (op 5); the first had the \
+                    time 1970-01-01 00:00:01, and event time was at 1970-01-01 00:00:03.500; a greater delay in WATERMARK \
+                    FOR keeps such rows";
         assert_eq!(notices.iter().map(|notice| notice.message.as_str()).collect::<Vec<_>>(), [text]);
     }
 

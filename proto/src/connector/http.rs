@@ -147,7 +147,7 @@ mod tests {
             ("http.header.Authorization", "found a secret in plain text"),
             ("headers.a b", "'a b' is not the name of a header"),
             ("http.header.", "'' is not the name of a header"),
-            ("headers.Host", "follows from the request"),
+            ("headers.Host", "is set automatically"),
         ] {
             let error = headers(&mut options(&[(key, "hunter2")])).expect_err(expected);
             assert!(error.key == key && error.message.contains(expected), "{key}: {error}");

@@ -247,7 +247,7 @@ pub enum MqttAck {
     Checkpoint,
 }
 
-/// What to do if the ingest log is missing, or starts after the checkpoint's position.
+/// The policy if the ingest log is missing, or starts after the checkpoint's position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MqttGap {
     Fail,

@@ -85,7 +85,7 @@ fn invalid_values_are_refused_at_their_key() {
         ("execution.checkpointing.interval", "soon", "a duration like"),
         ("execution.checkpointing.interval", "", "a duration like"),
         ("execution.checkpointing.timeout", "0", "greater than 0"),
-        ("execution.checkpointing.tolerable-failed-checkpoints", "-1", "a whole number"),
+        ("execution.checkpointing.tolerable-failed-checkpoints", "-1", "an integer"),
         ("execution.checkpointing.num-retained", "0", "greater than 0"),
         ("state.checkpoints.num-retained", "many", "greater than 0"),
         ("execution.checkpointing.max-concurrent-checkpoints", "2", "'1'"),

@@ -98,7 +98,7 @@ fn after(seconds: u64, plan: &Plan, loads: &[SubtaskLoad]) -> Option<String> {
 
 #[test]
 fn table_that_others_wait_for_is_named_with_the_cause() {
-    let silent = "since 2026-01-01 00:00:00; 'scan.watermark.idle-timeout' lets event time go on";
+    let silent = "since 2026-01-01 00:00:00; 'scan.watermark.idle-timeout' lets event time advance";
     let away = Some(START - 3_600 * SECOND);
     let cases: [(u64, Plan, Vec<SubtaskLoad>, String); 9] = [
         (
@@ -123,7 +123,7 @@ fn table_that_others_wait_for_is_named_with_the_cause() {
             0,
             fleet(),
             vec![waits("plant-a", away, 0)],
-            "`readings`: site `plant-a` is away since 2025-12-31 23:00:00".into(),
+            "`readings`: site `plant-a` is offline since 2025-12-31 23:00:00".into(),
         ),
         (
             25,
@@ -145,7 +145,7 @@ fn table_that_others_wait_for_is_named_with_the_cause() {
                 waits("plant-a", None, 0),
                 SubtaskLoad { waits_for: waits("plant-b", away, 0).waits_for, ..reads(BERGEN, 100, Some(4)) },
             ],
-            "`bergen`: site `plant-b` is away since 2025-12-31 23:00:00".into(),
+            "`bergen`: site `plant-b` is offline since 2025-12-31 23:00:00".into(),
         ),
         // The site's rows arrive through its parent site.
         (
@@ -178,7 +178,7 @@ fn site_that_is_back_has_time_to_send_its_rows() {
         event_time(&plan, &loads, &clocks, &BTreeMap::new(), INTERVAL, now_ms).map(|found| found.text)
     };
     let told: Vec<Option<String>> = (0..200).map(&mut reason).collect();
-    assert!(told[3..100].iter().all(|text| text.as_ref().is_some_and(|text| text.contains("is away since"))));
+    assert!(told[3..100].iter().all(|text| text.as_ref().is_some_and(|text| text.contains("is offline since"))));
     assert!(told[100..120].iter().all(Option::is_none), "{told:?}");
     assert!(told[130..].iter().all(|text| text.as_ref().is_some_and(|text| text.contains("has sent no newer rows"))));
 }

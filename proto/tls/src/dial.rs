@@ -1,4 +1,4 @@
-//! Connects gRPC clients: plainly, over TLS, through a socket in the file system, or within the process.
+//! Connects gRPC clients over plain TCP, TLS, a Unix socket, or in-process pipes.
 
 use super::clock;
 use super::heard::{Counted, Heard};
@@ -21,14 +21,14 @@ use tower::{Service, service_fn};
 
 const SOCKET_BYTES_MAX: usize = 107;
 
-/// How a server is reached, and known.
+/// How a gRPC client connects to a server and authenticates it.
 #[derive(Clone, Debug)]
 pub enum Way {
     Plain,
     Tls {
-        /// Says what the server's certificate must name, too.
+        /// Also determines which name the server's certificate must have.
         config: Arc<ClientConfig>,
-        /// Told to the server where the host that is dialled is no name for TLS. None: such a host cannot be dialled.
+        /// The SNI name to send if the host is not a valid TLS server name. `None`: such a host is an error.
         name: Option<ServerName<'static>>,
     },
     Socket(Arc<Path>),
@@ -36,7 +36,7 @@ pub enum Way {
 }
 
 impl Way {
-    /// The endpoint's URL names host and port; its scheme is not looked at.
+    /// Connects to the host and port of the endpoint's URL, ignoring its scheme.
     pub async fn connect(&self, endpoint: &Endpoint) -> Result<Channel, Error> {
         match self {
             Way::Plain => endpoint.connect().await,
@@ -46,8 +46,8 @@ impl Way {
         }
     }
 
-    /// Connects over a network, and tells what comes. The connection breaks when the other machine has not taken for `answer`
-    /// what was sent to it, which costs nothing while nothing is sent.
+    /// Connects over TCP, and also returns a counter of received bytes. The connection breaks if sent data stays
+    /// unacknowledged for `answer`; this adds no traffic while idle.
     pub async fn connect_heard(&self, endpoint: &Endpoint, answer: Duration) -> Result<(Channel, Heard), Error> {
         let link = Link { answer: Some(answer), heard: Heard::default() };
         let heard = link.heard.clone();
@@ -72,7 +72,7 @@ impl Way {
 type Connecting<T> = std::pin::Pin<Box<dyn Future<Output = io::Result<TokioIo<T>>> + Send>>;
 type Secured = tokio_rustls::client::TlsStream<TcpStream>;
 
-/// What is special about a connection over a network.
+/// The TCP user timeout and received-bytes counter of a network connection.
 #[derive(Clone, Default)]
 struct Link {
     answer: Option<Duration>,
@@ -81,7 +81,7 @@ struct Link {
 
 impl Link {
     async fn dial(&self, uri: Uri) -> io::Result<TcpStream> {
-        // It tries a host's other addresses meanwhile when one does not answer.
+        // This connector tries a host's other addresses in parallel if one does not respond.
         let mut dialler = HttpConnector::new();
         dialler.enforce_http(false);
         dialler.set_nodelay(true);
@@ -119,9 +119,9 @@ fn tls(
             let invalid = |what: &str| io::Error::new(io::ErrorKind::InvalidInput, format!("{uri}: {what}"));
             let host = uri.host().ok_or_else(|| invalid("no host"))?;
             let host = host.trim_start_matches('[').trim_end_matches(']').to_string();
-            // Routers in front of several clusters choose by the host that was dialled.
+            // Send the host as SNI: proxies in front of several clusters route by it.
             let dialled = ServerName::try_from(host.clone()).ok().or(name);
-            let dialled = dialled.ok_or_else(|| invalid("no name of a host"))?;
+            let dialled = dialled.ok_or_else(|| invalid("not a valid host name"))?;
             let tcp = link.dial(uri).await?;
             let secured = connector.connect(dialled, tcp).await.map_err(|error| clock::explain(error, &host))?;
             Ok(link.counted(secured))
@@ -153,8 +153,8 @@ fn within(
     })
 }
 
-/// The system takes addresses of 107 bytes. A longer path is shortened by way of its directory, which is held open until the
-/// connection is there.
+/// Connects to a Unix socket. Socket paths are limited to 107 bytes, so a longer one is reached through a descriptor of
+/// its directory, which stays open until the connection is made.
 async fn open(path: &Path) -> io::Result<UnixStream> {
     let (true, Some(directory), Some(name)) =
         (path.as_os_str().len() > SOCKET_BYTES_MAX, path.parent(), path.file_name())

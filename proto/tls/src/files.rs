@@ -1,4 +1,4 @@
-//! Certificates that something else writes and replaces: cert-manager, Vault, a person.
+//! Loads and reloads externally managed certificates, written by cert-manager, Vault or a user.
 
 use crate::{Credentials, Current, InForce};
 use ef_proto::error::Error;
@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Contents are compared, because Kubernetes replaces files behind links, which shows in no file's time.
+/// How often the files are checked. Their contents are compared, because Kubernetes swaps symlinks, which changes no
+/// file's modification time.
 const LOOK: Duration = Duration::from_secs(10);
 
-/// `--tls-cert`, `--tls-key` and `--tls-ca`.
+/// The paths of `--tls-cert`, `--tls-key` and `--tls-ca`.
 #[derive(Clone, Debug)]
 pub struct Files {
     pub certificate: PathBuf,
@@ -18,7 +19,7 @@ pub struct Files {
     pub roots: PathBuf,
 }
 
-/// Whether new credentials may take the place of the old ones.
+/// Checks whether new credentials may replace the old ones.
 pub type Fits = fn(new: &InForce, old: &InForce) -> Result<(), Error>;
 
 impl Files {
@@ -26,7 +27,7 @@ impl Files {
         Credentials::from_files(&self.certificate, &self.key, &self.roots)
     }
 
-    /// Puts new contents into force, for as long as the process runs. `failures` counts those that cannot be used.
+    /// Reloads the files whenever they change, for the life of the process. `failures` counts unusable contents.
     pub async fn follow(self, current: Current, fits: Fits, failures: Arc<AtomicU64>) {
         let mut last = Ok(current.get().credentials.clone());
         loop {
@@ -44,7 +45,8 @@ impl Files {
         }
     }
 
-    /// Whether something new is in force. Contents that cannot be used are an error once; `last` is what was read before.
+    /// Reloads the files once, and returns whether the credentials changed. `last` is the previous read, so that
+    /// unusable contents are reported only once.
     pub fn look(&self, current: &Current, fits: Fits, last: &mut Result<Credentials, Error>) -> Result<bool, Error> {
         let read = self.read();
         if read == *last {

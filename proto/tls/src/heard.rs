@@ -1,5 +1,5 @@
-//! What has come over a connection so far, so that a service can tell that its other end has fallen silent. Pings of HTTP/2
-//! count as well, which no service sees.
+//! Counts the bytes received on a connection, so that a service can detect a silent peer. This includes HTTP/2 pings,
+//! which services do not see.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -10,15 +10,15 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::sleep;
 
-/// In the time after which a connection counts as silent.
+/// Number of checks per silence timeout.
 const LOOKS: u32 = 10;
 
-/// Bytes that have come over one connection.
+/// A shared counter of the bytes received on one connection.
 #[derive(Clone, Debug, Default)]
 pub struct Heard(Arc<AtomicU64>);
 
 impl Heard {
-    /// Returns when nothing has come for so long, or for a tenth more.
+    /// Returns once nothing has been received for `limit`, or up to 10 % longer.
     pub async fn silent_for(&self, limit: Duration) {
         let mut silence = Silence::default();
         while !silence.look(self.0.load(Ordering::Relaxed)) {
@@ -27,7 +27,7 @@ impl Heard {
     }
 }
 
-/// Looks at regular times how many bytes have come.
+/// Detects silence from periodic samples of the byte count.
 #[derive(Debug, Default)]
 struct Silence {
     before: Option<u64>,
@@ -35,7 +35,7 @@ struct Silence {
 }
 
 impl Silence {
-    /// Whether no byte has come between the last looks.
+    /// Records a sample. Returns whether the count has been unchanged for `LOOKS` samples.
     fn look(&mut self, bytes: u64) -> bool {
         self.looks = if self.before == Some(bytes) { self.looks + 1 } else { 0 };
         self.before = Some(bytes);
@@ -43,7 +43,7 @@ impl Silence {
     }
 }
 
-/// Connections are told apart by their counters.
+/// Two handles are equal if they belong to the same connection.
 impl PartialEq for Heard {
     fn eq(&self, other: &Heard) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
@@ -52,7 +52,7 @@ impl PartialEq for Heard {
 
 impl Eq for Heard {}
 
-/// A connection that counts what comes.
+/// A stream that counts the bytes read from it.
 #[derive(Debug)]
 pub struct Counted<S> {
     pub(crate) inner: S,

@@ -1,4 +1,4 @@
-//! Servers that are known by their host names, as browsers know them. The client proves nothing by a certificate.
+//! TLS that verifies servers by host name, as browsers do. The client presents no certificate.
 
 use crate::current::{NotBefore, internal, provider};
 use crate::{Credentials, Way};
@@ -7,7 +7,7 @@ use rustls::{ClientConfig, RootCertStore};
 use std::sync::Arc;
 
 impl Way {
-    /// `roots` are in PEM; None: those that the system trusts.
+    /// `roots` holds the trusted roots in PEM. `None`: the system's roots.
     pub fn by_host(roots: Option<&str>) -> Result<Way, Error> {
         let mut trusted = RootCertStore::empty();
         match roots {

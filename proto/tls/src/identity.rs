@@ -1,12 +1,12 @@
-//! Names in certificates. Each certificate of the cluster's own authority names one member by a URI,
-//! `edgeflow://CLUSTER/ROLE/NAME`, and its role by a host name, which is what clients check. The name of a site may have
-//! slashes, and characters that stand as `%XX` in the URI.
+//! Names in certificates. Each certificate from the cluster's own authority names one member by a URI,
+//! `edgeflow://CLUSTER/ROLE/NAME`, and its role by a host name, which clients verify. A site's name may contain
+//! slashes, and characters that are percent-encoded in the URI.
 
 use serde::{Deserialize, Serialize};
 
 const SCHEME: &str = "edgeflow://";
 
-/// What a member of the cluster does.
+/// The role of a cluster member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
@@ -30,8 +30,8 @@ impl Role {
         Role::ALL.into_iter().find(|role| role.name() == text)
     }
 
-    /// The host name of every server of this role, so that a machine may move to another address. `internal` is a domain
-    /// that no public server can have.
+    /// The host name shared by all servers of this role, so that a machine may change its address. No public server can
+    /// be in the domain `internal`.
     pub fn host(self) -> &'static str {
         match self {
             Role::Coordinator => "coordinator.edgeflow.internal",
@@ -41,10 +41,10 @@ impl Role {
     }
 }
 
-/// A member of a cluster.
+/// The cluster, role and name that a member's certificate contains.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Identity {
-    /// The cluster's id. A machine that has moved to another cluster is not taken for a member of this one.
+    /// The cluster's id, so that a machine that has moved to another cluster is not mistaken for a member of this one.
     pub cluster: String,
     pub role: Role,
     pub name: String,
@@ -69,14 +69,14 @@ impl Identity {
         (!cluster.is_empty() && !name.is_empty()).then_some(Identity { cluster, role, name })
     }
 
-    /// The member that a certificate names. Whether the certificate is valid is for TLS to check.
+    /// Returns the member that a certificate names. Validating the certificate is left to TLS.
     pub fn of(certificate: &rustls::pki_types::CertificateDer<'_>) -> Option<Identity> {
         let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
         certificate.valid_uri_names().find_map(Identity::parse)
     }
 }
 
-/// With each `%XX` as the byte that it stands for.
+/// Decodes percent-encoding.
 fn decoded(text: &str) -> Option<String> {
     let mut parts = text.split('%');
     let mut bytes = parts.next()?.as_bytes().to_vec();
@@ -87,11 +87,11 @@ fn decoded(text: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// The fingerprint of a certificate's public key, as [`Key::public`](crate::Key::public) has it.
+/// The fingerprint of a certificate's public key, in the form of [`Key::public`](crate::Key::public).
 pub(crate) fn public_key(certificate: &rustls::pki_types::CertificateDer<'_>) -> Option<crate::Fingerprint> {
     let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
     let info = certificate.subject_public_key_info();
-    // The key is the end of its description.
+    // The key is the last part of the SubjectPublicKeyInfo.
     let key = info.len().checked_sub(crate::authority::PUBLIC_KEY_BYTES).map(|at| &info[at..]);
     key.map(crate::fingerprint)
 }

@@ -1,5 +1,5 @@
-//! Calls within one process to a service that other processes reach over the network: the same clients and servers, over
-//! pipes in memory.
+//! In-process calls to a service that other processes reach over the network. The same clients and servers run over
+//! in-memory pipes.
 
 use hyper_util::rt::TokioIo;
 use std::io;
@@ -9,19 +9,19 @@ use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 
-/// Of each direction of a connection.
+/// Buffer size for each direction of a connection.
 const PIPE_BYTES: usize = 256 << 10;
-/// Connections that the server has not accepted yet.
+/// Maximum connections that the server has not yet accepted.
 const WAITING: usize = 16;
 
-/// The client's end.
+/// The client end of an in-process transport.
 #[derive(Clone, Debug)]
 pub struct Inside(mpsc::Sender<DuplexStream>);
 
-/// The server's end: connections, for `serve_with_incoming`.
+/// The server end of an in-process transport: a stream of connections for `serve_with_incoming`.
 pub struct Within(mpsc::Receiver<DuplexStream>);
 
-/// Both ends. A client that connects when the server's end has gone gets an error.
+/// Creates both ends. Connecting fails once the server end has been dropped.
 pub fn inside() -> (Inside, Within) {
     let (client, server) = mpsc::channel(WAITING);
     (Inside(client), Within(server))

@@ -1,10 +1,10 @@
-//! Identities of both ends of a connection. An [`Authority`] signs certificates that name a member of the cluster, a
-//! [`Token`] lets a newcomer in, [`Current`] holds what a process proves itself with and is replaced while it runs, and
-//! [`accept`] and [`Way`] put TLS under gRPC and HTTP. [`member`] has how workers and sites join and stay.
+//! Authentication of both ends of a connection. An [`Authority`] signs the certificates of cluster members, a [`Token`]
+//! lets a new machine join, [`Current`] holds a process's reloadable credentials, and [`accept`] and [`Way`] provide
+//! TLS for gRPC and HTTP. [`member`] covers how workers and sites join and renew their certificates.
 //!
 //! Cryptography and certificates are those of rustls, ring and rcgen.
 
-/// As tests of other crates name it, which share `testing`.
+/// Lets `testing`, which other crates' tests also include, refer to this crate as `ef_tls`.
 #[cfg(test)]
 extern crate self as ef_tls;
 
@@ -42,7 +42,7 @@ pub use inside::{Inside, Within, inside};
 pub use pin::{OTHER_ROOT, Pin, Pinned};
 pub use spoken::speaks_tls;
 pub use stream::{How, Peer, Stream};
-/// The metadata in which a coordinator's answer to a worker names the root that signs certificates.
+/// The metadata key under which a coordinator's response to a worker names the signing root.
 pub const ROOT_KEY: &str = "ef-root";
 
 pub use token::{Fingerprint, Secret, Token, fingerprint};

@@ -1,6 +1,6 @@
-//! A worker or site as a member of its cluster: what it proves itself with, and how it stays a member. The file
-//! `identity.json` of a directory keeps it; [`Newcomer`] asks a coordinator for the first certificate, a [`Keeper`] for those
-//! after it, and [`Reach`] checks the flags about the coordinator.
+//! Cluster membership of a worker or site: its credentials and their renewal. They are stored in `identity.json`.
+//! [`Newcomer`] requests the first certificate from a coordinator, a [`Keeper`] renews it, and [`Reach`] checks the
+//! command-line flags for connecting to the coordinator.
 
 mod enrol;
 mod reach;
@@ -26,7 +26,7 @@ type Result<T> = std::result::Result<T, Error>;
 
 const FILE: &str = "identity.json";
 
-/// What `identity.json` holds. It has keys: only its owner reads it.
+/// The contents of `identity.json`. It contains private keys, so only its owner may read it.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Kept {
@@ -34,17 +34,18 @@ pub struct Kept {
     pub coordinator: Vec<String>,
     /// The id of the token that the member joined with.
     pub token: String,
-    /// The tier and the pattern of sites that the token is for; empty: any.
+    /// The tier and the site pattern that the token is restricted to. Empty: any.
     pub tier: String,
     pub site: String,
-    /// Without a certificate until the member has joined.
+    /// Has no certificate until the member has joined.
     pub credentials: Credentials,
-    /// A key that a coordinator was asked to certify, and whose certificate is not stored yet: the answer may have got lost.
+    /// A key that was sent to a coordinator for signing, but whose certificate is not stored yet. The response may have
+    /// been lost.
     pub next_key: String,
 }
 
 impl Kept {
-    /// That of a newcomer, if nothing is kept.
+    /// Loads `identity.json`. Returns an empty identity if the file does not exist.
     pub fn load(directory: &Path) -> Result<Kept> {
         let path = directory.join(FILE);
         let text = match std::fs::read_to_string(&path) {
@@ -53,7 +54,7 @@ impl Kept {
             Err(e) => return Err(Error::new(Code::Unavailable, format!("cannot read `{}`: {e}", path.display()))),
         };
         serde_json::from_str(&text).map_err(|e| {
-            // serde's message may repeat a part of the text.
+            // Report only the position: serde's message may quote part of a key.
             let place = format!("line {}, column {}", e.line(), e.column());
             let path = path.display();
             Error::corrupt(format!("`{path}` is damaged at {place}; remove it and join again with --join TOKEN"))
@@ -73,7 +74,7 @@ impl Kept {
         identity(&Current::new(self.credentials.clone())?, role)
     }
 
-    /// With a certificate for `key`, if it can be used and names this member.
+    /// Returns this identity with the newly issued certificate for `key`, after checking that it is usable and names this member.
     fn with(&self, role: Role, name: &str, key: &str, enrolled: &Enrolled) -> Result<Kept> {
         let credentials = Credentials {
             certificate: enrolled.certificate.clone(),
@@ -96,7 +97,7 @@ impl Kept {
     }
 }
 
-/// The member that the certificate in force names.
+/// The member that the active certificate names.
 pub fn identity(current: &Current, role: Role) -> Result<Identity> {
     current.get().identity.clone().filter(|identity| identity.role == role).ok_or_else(|| {
         let role = role.name();
@@ -106,7 +107,7 @@ pub fn identity(current: &Current, role: Role) -> Result<Identity> {
     })
 }
 
-/// Certificates from files may be replaced by others of the same member only.
+/// Checks that a reloaded certificate names the same member as the old one.
 pub fn is_same(new: &InForce, old: &InForce) -> Result<()> {
     let named = |at: &InForce| at.identity.as_ref().map_or_else(|| "no member".into(), Identity::uri);
     match new.identity == old.identity {
@@ -115,7 +116,7 @@ pub fn is_same(new: &InForce, old: &InForce) -> Result<()> {
     }
 }
 
-/// What sessions with the coordinator use, and where they tell what they have seen.
+/// The credentials that sessions with the coordinator use, and the channel on which they report how the coordinator reacted.
 #[derive(Clone, Debug)]
 pub struct Member {
     current: Current,
@@ -131,12 +132,12 @@ impl Member {
         &self.current
     }
 
-    /// To a coordinator.
+    /// The transport for connecting to a coordinator.
     pub fn way(&self) -> Way {
         self.current.way(Role::Coordinator)
     }
 
-    /// A coordinator has answered, and said which root signs now.
+    /// Records that a coordinator responded, and which root it reported as signing.
     pub fn was_answered(&self, root: Option<&str>) {
         self.sign(|signs| {
             let before = signs.clone();
@@ -146,7 +147,7 @@ impl Member {
         });
     }
 
-    /// A coordinator that could be reached broke the connection when it had seen the certificate, as far as one can tell.
+    /// Records that a reachable coordinator apparently closed the connection after seeing the certificate.
     pub fn was_refused(&self) {
         self.sign(|signs| !std::mem::replace(&mut signs.refused, true));
     }

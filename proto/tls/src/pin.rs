@@ -1,5 +1,6 @@
-//! The first contact: a newcomer that has only a token knows the coordinator by the hash of its root. The root itself comes
-//! with the coordinator's certificate; the check is rustls's own, with that one root.
+//! Root pinning for the first contact: a new machine has only a token, and verifies the coordinator by the hash of its
+//! root. The root itself is sent with the coordinator's certificate, and rustls verifies the chain against that root
+//! alone.
 
 use crate::current::{NotBefore, internal, provider};
 use crate::{Fingerprint, Role, Way, fingerprint};
@@ -11,19 +12,19 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// What a newcomer is told whose token is for another coordinator.
+/// The error for a token that belongs to a different coordinator.
 pub const OTHER_ROOT: &str =
     "the root that the token names is not this coordinator's: it is another cluster, or its root was replaced";
 
-/// The root by which a person's tools know the coordinator. When the coordinator has a new root, which its old one vouches
-/// for, `newest` is that one: what is pinned can follow before the old root is dropped.
+/// The pinned root by which a user's tools verify the coordinator. If the coordinator has a new root that the old one
+/// cross-signed, `newest` holds it, so that the pin can be updated before the old root is dropped.
 #[derive(Clone, Debug)]
 pub struct Pin {
     pub root: Fingerprint,
     newest: Arc<Mutex<Fingerprint>>,
 }
 
-/// A way to a coordinator that is known by a [`Pin`], and the pin.
+/// A transport to a coordinator that is verified by a [`Pin`], together with that pin.
 pub struct Pinned {
     pub way: Way,
     pub pin: Pin,
@@ -40,7 +41,7 @@ impl Pinned {
         Pinned::since(root, 0)
     }
 
-    /// For a process that knows that it is at least this time, whatever its clock shows.
+    /// Like `new`, but treats the current time as at least `at_ms`, regardless of the local clock.
     pub fn since(root: Fingerprint, at_ms: u64) -> Result<Pinned, Error> {
         let pin = Pin { root, newest: Arc::new(Mutex::new(root)) };
         let verifier = Arc::new(Verifier { pin: pin.clone(), provider: provider() });
@@ -63,7 +64,7 @@ struct Verifier {
 }
 
 impl Verifier {
-    /// Whether the certificate is a coordinator's, and leads to this one root.
+    /// Verifies that the certificate is a coordinator's and chains to this root.
     fn check(
         &self,
         root: &CertificateDer<'_>,
@@ -91,7 +92,8 @@ impl ServerCertVerifier for Verifier {
         let pinned = between.iter().find(|sent| fingerprint(sent) == self.pin.root);
         let pinned = pinned.ok_or_else(|| rustls::Error::General(OTHER_ROOT.into()))?;
         let verified = self.check(pinned, certificate, between, now)?;
-        // The authority sends its newest root last. The same certificate leads to it directly, so both vouch for it.
+        // The authority sends its newest root last. If the certificate also chains directly to it, both roots vouch for
+        // the certificate.
         if let Some(newest) = between.last()
             && self.check(newest, certificate, &[], now).is_ok()
         {

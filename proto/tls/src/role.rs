@@ -1,5 +1,5 @@
-//! Servers of the cluster are known by their role, whatever host is dialled: a machine may move to another address, and the
-//! name that the client tells the server stays free for routers in between.
+//! Verifies cluster servers by their role instead of the host name. So a machine may change its address, and the SNI
+//! name remains available for routing by proxies.
 
 use crate::Role;
 use rustls::client::WebPkiServerVerifier;
@@ -9,13 +9,13 @@ use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 use std::sync::Arc;
 
 impl Role {
-    /// What the certificate of a server of this role names.
+    /// The server name in the certificates of this role.
     pub(crate) fn server_name(self) -> ServerName<'static> {
         ServerName::try_from(self.host()).expect("a host name")
     }
 }
 
-/// The checks of rustls, with the name of a role in the place of the host.
+/// A rustls verifier that checks the role's name instead of the host name.
 #[derive(Debug)]
 pub(crate) struct ByRole {
     pub role: Role,

@@ -1,4 +1,4 @@
-//! What a port speaks, for people who have taken the wrong port or scheme.
+//! Probes which protocol a port uses, to help users who gave the wrong port or scheme.
 
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -7,12 +7,12 @@ use tokio::time::timeout;
 
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// Whether a port that answers gRPC does so by TLS. None: it does not answer, or speaks something else.
+/// Whether a gRPC port uses TLS. `None` if it does not respond, or uses another protocol.
 pub async fn speaks_tls(host: &str, port: u16) -> Option<bool> {
     timeout(ANSWER, ask(host.trim_start_matches('[').trim_end_matches(']'), port)).await.ok()?
 }
 
-/// Begins as HTTP/2 does without encryption. The first byte of the answer is that of a TLS alert, or of a frame's length.
+/// Sends a plaintext HTTP/2 preface. The response's first byte is that of a TLS alert or of an HTTP/2 frame's length.
 async fn ask(host: &str, port: u16) -> Option<bool> {
     const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     let mut tcp = TcpStream::connect((host, port)).await.ok()?;

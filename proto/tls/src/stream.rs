@@ -1,4 +1,4 @@
-//! A connection that a server has accepted, and who is at its other end.
+//! A connection that a server has accepted, and the identity of its peer.
 
 use crate::heard::Counted;
 use crate::identity::public_key;
@@ -44,25 +44,25 @@ impl From<UnixStream> for Stream {
     }
 }
 
-/// How a connection came.
+/// The transport over which a peer connected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum How {
     /// Without encryption.
     Plain,
-    /// Over TLS, with the member that has proved itself.
+    /// Over TLS, with the authenticated member, if any.
     Tls(Option<Identity>),
-    /// Through a file that only the owner of the data directory may open.
+    /// Over a Unix socket that only the owner of the data directory may open.
     Socket,
 }
 
-/// The other end of a connection; in the extensions of each request.
+/// The peer of a connection. It is available in the extensions of each request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     pub address: Option<SocketAddr>,
     pub how: How,
-    /// The fingerprint of its certificate's public key.
+    /// The fingerprint of the public key in the peer's certificate.
     pub key: Option<Fingerprint>,
-    /// What has come from it.
+    /// The bytes received from the peer.
     pub heard: Heard,
 }
 

@@ -1,5 +1,5 @@
-//! What tests about members need, here and in other crates: an authority, certificates of a day, and a coordinator that lets
-//! members in over real connections and does nothing else.
+//! Test support for this and other crates: an authority, certificates that are valid for a day, and a mock coordinator
+//! that only enrols members, over real connections.
 
 use ef_proto::error::{Code, Error};
 use ef_proto::wire::generated::access::access_server::{Access, AccessServer};
@@ -26,7 +26,7 @@ pub fn authority() -> ef_tls::Authority {
     ef_tls::Authority::new("c1".into(), now_ms() - MONTH_MS).expect("made")
 }
 
-/// What a member of the authority's cluster has for a day.
+/// Credentials of a member of the authority's cluster, valid for a day.
 pub fn credentials(authority: &ef_tls::Authority, role: Role, name: &str) -> Credentials {
     let (key, issued_at_ms) = (Key::new().expect("a key"), now_ms());
     let identity = Identity { cluster: authority.cluster.clone(), role, name: name.into() };
@@ -47,17 +47,17 @@ pub struct Gatekeeper {
     pub url: String,
     pub token: Token,
     server: Current,
-    /// Requests so far, and whether the connection proved the name.
+    /// The requests so far, each with whether the connection authenticated the requested name.
     pub asked: Arc<watch::Sender<Vec<(EnrolRequest, bool)>>>,
     state: Arc<Mutex<State>>,
 }
 
 pub struct State {
     pub authority: ef_tls::Authority,
-    /// What its tokens are for.
+    /// The tier and site that the server's tokens are restricted to.
     pub tier: String,
     pub site: String,
-    /// Certificates are issued as if it were so much earlier.
+    /// Certificates are backdated by this much.
     pub late: Duration,
     pub revoked: bool,
     keys: HashMap<String, Vec<u8>>,
@@ -92,7 +92,7 @@ impl Gatekeeper {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A new root signs from now on; the answer is its fingerprint.
+    /// Rotates the root, and returns the new root's fingerprint.
     pub fn replace_root(&self) -> String {
         let authority = &mut self.state().authority;
         authority.begin_replacement(now_ms()).expect("the first");

@@ -35,7 +35,7 @@ fn member_until(authority: &Authority, role: Role, name: &str, from_ms: u64, lif
     }
 }
 
-/// Whom the server sees, or why there is no connection.
+/// Connects, and returns the peer as the server sees it, or the connection error.
 async fn meet(server: &Current, way: &Way) -> Result<Peer, String> {
     let incoming = TcpIncoming::bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
     let address = incoming.local_addr().expect("bound");
@@ -67,7 +67,7 @@ async fn meet(server: &Current, way: &Way) -> Result<Peer, String> {
 }
 
 #[tokio::test]
-async fn members_know_each_other_and_nobody_of_another_cluster() {
+async fn members_accept_each_other_and_reject_other_clusters() {
     let (own, foreign) =
         (Authority::new("c1".into(), now_ms()).expect("made"), Authority::new("c2".into(), now_ms()).expect("made"));
     let coordinator = Current::new(member(&own, Role::Coordinator, "1")).expect("usable");
@@ -81,7 +81,7 @@ async fn members_know_each_other_and_nobody_of_another_cluster() {
 }
 
 #[tokio::test]
-async fn server_is_told_which_host_was_dialled() {
+async fn server_receives_the_host_name_as_sni() {
     let authority = Authority::new("c1".into(), now_ms()).expect("made");
     let coordinator = Current::new(member(&authority, Role::Coordinator, "1")).expect("usable");
     let site = Current::new(member(&authority, Role::Site, "plant-a")).expect("usable");
@@ -97,13 +97,13 @@ async fn server_is_told_which_host_was_dialled() {
         });
         let url = format!("https://localhost:{port}");
         let endpoint = tonic::transport::Endpoint::from_shared(url).expect("a URL");
-        // It may see that the server has gone again.
+        // The client may notice that the server has already closed the connection.
         let _ = way.connect(&endpoint).await;
         assert_eq!(told.await.expect("no panic").as_deref(), Some("localhost"));
     }
 }
 
-/// As it stands in the certificate, behind the version.
+/// The certificate's serial number, which follows its version field.
 fn serial(credentials: &Credentials) -> Vec<u8> {
     let certificate = &credentials.chain().expect("readable")[0];
     let [2, length, serial @ ..] = &certificate[13..] else { panic!("{certificate:02x?}") };
@@ -124,9 +124,9 @@ fn each_certificate_of_a_key_has_a_number_of_its_own() {
 }
 
 #[tokio::test]
-async fn clock_that_was_wrong_when_a_certificate_was_issued_shuts_nobody_out() {
+async fn wrong_clock_at_issue_time_locks_no_member_out() {
     let (now, year_ms) = (now_ms(), 365 * 86_400_000);
-    // The clock of the authority, when the root was made and when the certificate was issued.
+    // The authority's clock when the root was created and when the certificate was issued.
     for (made, issued) in [(now, 0), (0, now), (now + year_ms, now), (now + year_ms, 0)] {
         let authority = Authority::new("c1".into(), made).expect("made");
         let coordinator = Current::new(member_until(&authority, Role::Coordinator, "1", issued, DAY)).expect("usable");
@@ -166,7 +166,7 @@ async fn root_is_replaced_while_each_member_knows_one_of_both() {
     ] {
         meet(server, &client.way(role)).await.unwrap_or_else(|e| panic!("{role:?}: {e}"));
     }
-    // What a person has pinned follows.
+    // A user's pinned root follows the rotation.
     let pinned = Pinned::new(first).expect("made");
     meet(&coordinator, &pinned.way).await.expect("the old root vouches for the new one");
     assert_eq!(pinned.pin.newest(), authority.root().expect("readable"));

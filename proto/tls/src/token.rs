@@ -1,6 +1,6 @@
-//! Tokens: what a machine joins a cluster with, and what a person calls it with. As text
-//! `ef1.ROOT.ID.SECRET`: the hash of the root certificate by which the newcomer knows the coordinator, a name that may be
-//! shown, and a secret of 256 bits, of which the coordinator keeps only the hash.
+//! Tokens, with which machines join a cluster and users call its API. The format is `ef1.ROOT.ID.SECRET`: the hash of
+//! the root certificate by which a new machine verifies the coordinator, a public id, and a 256-bit secret, of which
+//! the coordinator stores only the hash.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -11,7 +11,7 @@ use std::fmt;
 const VERSION: &str = "ef1";
 const SECRET_BYTES: usize = 32;
 
-/// A certificate's SHA-256.
+/// The SHA-256 hash of a certificate, key or secret.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Fingerprint(pub [u8; 32]);
 
@@ -38,7 +38,7 @@ impl Fingerprint {
     }
 }
 
-/// Shows itself as `***`; [`Secret::reveal`] gives the text that is sent.
+/// A token's secret. It is displayed as `***`; [`Secret::reveal`] returns the string that is sent.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret([u8; SECRET_BYTES]);
 
@@ -58,8 +58,8 @@ impl Secret {
         URL_SAFE_NO_PAD.decode(text).ok()?.try_into().ok().map(Secret)
     }
 
-    /// What is kept of it. A slow hash is for passwords, which can be guessed; 256 random bits cannot. For the same reason
-    /// the time that a comparison of two hashes takes tells nothing.
+    /// The hash that the coordinator stores. Unlike a password, 256 random bits cannot be guessed, so neither a slow
+    /// hash nor a constant-time comparison is needed.
     pub fn hash(&self) -> Fingerprint {
         fingerprint(&self.0)
     }
@@ -71,10 +71,10 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Shows itself without its secret.
+/// A join or API token. Its Debug output omits the secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
-    /// None: the coordinator's certificate comes from outside, and is known by its host name.
+    /// `None`: the coordinator's certificate was issued externally, and is verified by host name.
     pub root: Option<Fingerprint>,
     pub id: String,
     pub secret: Secret,
@@ -86,11 +86,12 @@ impl Token {
         format!("{VERSION}.{root}.{}.{}", self.id, self.secret.reveal())
     }
 
-    /// The error never repeats the text.
+    /// Parses a token. The error never echoes the input.
     pub fn parse(text: &str) -> Result<Token, Error> {
         let wrong = |what: &str| {
             Error::invalid(format!(
-                "this is no token: {what}; `efctl token create` prints one, such as {VERSION}.….….…, and all of it is needed"
+                "this is not a token: {what}; `efctl token create` prints one, such as {VERSION}.….….…, and \
+                 all of it is needed"
             ))
         };
         let parts: Vec<&str> = text.trim().split('.').collect();

@@ -1,19 +1,19 @@
-//! The worker's error: a code for who has to act and one message for a person. Context is added once, where the
-//! name of the thing is known; the task logs nothing and sends the error up.
+//! The worker's error: a code that indicates who has to act, and a human-readable message. Context is added once, where
+//! the affected object's name is known. Tasks do not log errors, but propagate them.
 
 pub use ef_proto::error::{Code, Error, causes};
 
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Puts "what we were doing" before the message of whatever went wrong.
+/// Prefixes an error's message with the operation that failed, and sets its code.
 pub trait Context<T> {
-    /// The outside is at fault (a file, a row, an option): [`Code::Invalid`].
+    /// The input is invalid (a file, a row, an option): [`Code::Invalid`].
     fn invalid(self, what: impl FnOnce() -> String) -> Result<T>;
-    /// Stored data does not read back: [`Code::Corrupt`].
+    /// Stored data cannot be read back: [`Code::Corrupt`].
     fn corrupt(self, what: impl FnOnce() -> String) -> Result<T>;
-    /// Something below us failed and may work again later: [`Code::Unavailable`].
+    /// A dependency failed and may work again later: [`Code::Unavailable`].
     fn unavailable(self, what: impl FnOnce() -> String) -> Result<T>;
-    /// A bug of ours: [`Code::Internal`].
+    /// A bug in EdgeFlow: [`Code::Internal`].
     fn internal(self, what: impl FnOnce() -> String) -> Result<T>;
 }
 

@@ -1,29 +1,31 @@
-//! The alphabet of every stream between operators.
+//! The elements of a stream between operators.
 
 use arrow_array::RecordBatch;
 use ef_proto::ids::Epoch;
 
-/// Rows of a batch at most, and bytes roughly; a source closes a batch at whichever comes first.
+/// Maximum rows, and approximate maximum bytes, of a batch. A source ends a batch at whichever limit it reaches first.
 pub const BATCH_ROWS: usize = 8192;
 pub const BATCH_BYTES: usize = 1 << 20;
 
 /// Event time that no row reaches: the watermark at the end of a bounded input.
 pub const END_OF_TIME: i64 = i64::MAX;
 
-/// What travels on a channel, in order.
+/// An element of the ordered stream on a channel: rows, a watermark, a barrier or a status.
 #[derive(Clone, Debug)]
 pub enum Frame {
     Data(RecordBatch),
-    /// No row with an event time before this, in ms since the epoch, follows, except late ones. A row as new as the newest is
-    /// never late.
+    /// No row with an earlier event time (ms since the epoch) follows, except late ones. A row with exactly this time
+    /// is not late.
     Watermark(i64),
-    /// The same, and the sources have nothing more to read now: rows of this very time need not wait for others.
+    /// A watermark after which the sources have nothing more to read for now, so rows with exactly this time need not
+    /// wait for others.
     Settled(i64),
     Barrier(Barrier),
-    /// This channel holds back no watermark until its next Data or Watermark. It has been silent for so many milliseconds, and
-    /// event time goes on by the clock when all are; None: it stands still then.
+    /// This channel is idle, and holds back no watermark until its next `Data` or `Watermark`. The value is how many
+    /// milliseconds it has been silent: when all channels are idle, event time advances with the clock. `None`: it does
+    /// not advance.
     Idle(Option<u64>),
-    /// Nothing follows.
+    /// The end of the stream.
     End,
 }
 
@@ -31,9 +33,9 @@ pub enum Frame {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Barrier {
     pub epoch: Epoch,
-    /// The last checkpoint that the source knew to be complete when this one began. Word of that may come to a worker
-    /// after the barrier does, over another worker's channel; what the snapshot reuses depends on it.
+    /// The last checkpoint that the source knew to be complete when this one began. A barrier from another worker may
+    /// overtake that checkpoint's completion notification, and the snapshot needs it to know which files it can reuse.
     pub completed: Epoch,
-    /// The generation of the job's models for the rows behind it. 0: the job has none.
+    /// The generation of the job's models for the rows after the barrier. 0: the job has no models.
     pub generation: u32,
 }

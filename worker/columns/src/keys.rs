@@ -22,19 +22,19 @@ use columns::{bytes_array, bytes_of};
 pub use hash::hash_rows;
 use index::Index;
 
-/// No group: the answer for a key that is not there.
+/// Sentinel group for a key that is not in the table.
 pub const NO_GROUP: u32 = u32::MAX;
 
-/// Interns keys: distinct key → group, dense from 0; groups of removed keys are used again.
+/// Interns keys: maps each distinct key to a group number, dense from 0. The groups of removed keys are reused.
 pub struct KeyTable {
     types: Vec<DataType>,
     index: Index,
     keys: Keys,
-    /// Groups of removed keys, to be given out again.
+    /// Groups of removed keys, available for reuse.
     free: Vec<u32>,
-    /// Groups ever given out: every group is below this.
+    /// The exclusive upper bound of all groups assigned so far.
     bound: u32,
-    /// (group, row) of the keys that the last `intern` made.
+    /// (group, row) of the keys that the last `intern` added.
     fresh: Vec<(u32, u32)>,
 }
 
@@ -42,9 +42,9 @@ pub struct KeyTable {
 enum Keys {
     /// No key columns: one group.
     None,
-    /// One column of a type that fits an i64; NULL is `null`.
+    /// One column of a type that fits an i64. `null` is the group of NULL.
     Int { values: Vec<i64>, null: u32, wide: Vec<i64> },
-    /// One STRING or BYTES column; NULL is `null`.
+    /// One STRING or BYTES column. `null` is the group of NULL.
     Bytes { arena: Arena, null: u32 },
     /// Anything else, in Arrow's row format.
     Rows { arena: Arena, converter: Arc<RowConverter>, rows: Rows, hashes: Vec<u64> },
@@ -88,7 +88,7 @@ impl KeyTable {
         })
     }
 
-    /// Keys in the table.
+    /// The number of keys in the table.
     pub fn len(&self) -> usize {
         self.bound as usize - self.free.len()
     }
@@ -97,18 +97,18 @@ impl KeyTable {
         self.len() == 0
     }
 
-    /// Every group is below this; accumulators are resized to it.
+    /// The exclusive upper bound of all groups. Accumulators are resized to it.
     pub fn bound(&self) -> usize {
         self.bound as usize
     }
 
-    /// (group, row) of the keys that the last call of [`KeyTable::intern`] made.
+    /// (group, row) of the keys that the last call of [`KeyTable::intern`] added.
     pub fn fresh(&self) -> &[(u32, u32)] {
         &self.fresh
     }
 
-    /// The groups of the keys in `columns` (`rows` of them: all, or the given ones in order), made where they are
-    /// new. `hashes` are those of all rows of the columns; `groups` is overwritten.
+    /// Looks up the group of each selected row's key, adding new keys. `hashes` covers all rows of the columns;
+    /// `groups` is overwritten.
     pub fn intern(
         &mut self,
         columns: &[ArrayRef],
@@ -130,7 +130,7 @@ impl KeyTable {
         };
         match keys {
             Keys::None => {
-                // The one group there is without keys; the first one that was ever allotted.
+                // Without key columns there is only group 0.
                 if vacant && !rows.is_empty() {
                     allot(0);
                 }
@@ -250,7 +250,7 @@ impl KeyTable {
         }
     }
 
-    /// Takes the key of `group` out; the group will be given to another key.
+    /// Removes the key of `group`. The group will be reused for another key.
     pub fn remove(&mut self, group: u32) {
         let hash = self.hash_of(group);
         match &mut self.keys {
@@ -292,7 +292,7 @@ impl KeyTable {
         }
     }
 
-    /// The keys of these groups as columns again, in their order.
+    /// Returns the keys of these groups as columns, in the same order.
     pub fn export(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
         match &self.keys {
             Keys::None => Ok(Vec::new()),
@@ -332,7 +332,7 @@ impl KeyTable {
         }
     }
 
-    /// The groups of keys as [`KeyTable::encode`] wrote them, made where they are new; `hashes` is overwritten.
+    /// Like `intern`, for keys written by [`KeyTable::encode`]. `hashes` is overwritten.
     pub fn intern_encoded(&mut self, keys: &[&[u8]], hashes: &mut Vec<u64>) -> Result<Vec<u32>> {
         let columns = self.decode(keys)?;
         hash_rows(&columns, hashes)?;
@@ -341,7 +341,7 @@ impl KeyTable {
         Ok(groups)
     }
 
-    /// Keys as [`KeyTable::encode`] wrote them, as columns.
+    /// Decodes keys written by [`KeyTable::encode`] into columns.
     pub fn decode(&self, keys: &[&[u8]]) -> Result<Vec<ArrayRef>> {
         let broken = || Error::corrupt("a key in the state does not decode");
         match &self.keys {
@@ -428,10 +428,10 @@ impl Selection<'_> {
     }
 }
 
-/// Rows between a prefetch and its use.
+/// The prefetch distance, in rows.
 const AHEAD: usize = 24;
 
-/// Asks for the cache line at `pointer`, which may be any address.
+/// Prefetches the cache line at `pointer`, which may be any address.
 #[inline(always)]
 pub(crate) fn prefetch<T>(pointer: *const T) {
     #[cfg(target_arch = "x86_64")]

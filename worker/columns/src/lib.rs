@@ -1,4 +1,4 @@
-//! Rows as columns: batches and what travels with them, event time, keys, and expressions over columns.
+//! Columnar data: batches and other stream elements, event time, keys, and expressions over columns.
 
 pub mod error;
 pub mod expr;

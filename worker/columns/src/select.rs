@@ -1,11 +1,11 @@
-//! Rows of several columns of one type in one column. Arrow's kernels for this have 300 kB of code, most of it for dictionaries,
-//! which no plan has.
+//! Concatenates and interleaves columns of the same type. Arrow's kernels for this add 300 kB of code, mostly for
+//! dictionaries, which plans never use.
 
 use arrow_array::{Array, ArrayRef, UInt32Array, make_array};
 use arrow_data::transform::MutableArrayData;
 use arrow_schema::ArrowError;
 
-/// All rows of the parts, of which there is at least one.
+/// Concatenates the parts, of which there must be at least one.
 pub fn concat(parts: &[&dyn Array]) -> Result<ArrayRef, ArrowError> {
     let parts: Vec<_> = parts.iter().map(|part| part.to_data()).collect();
     if parts.is_empty() || parts.iter().any(|part| part.data_type() != parts[0].data_type()) {
@@ -18,7 +18,7 @@ pub fn concat(parts: &[&dyn Array]) -> Result<ArrayRef, ArrowError> {
     Ok(make_array(all.freeze()))
 }
 
-/// The rows at these places: each is the number of a part and of a row in it. All parts are copied once.
+/// Gathers the rows at these (part, row) positions. All parts are copied once.
 pub fn interleave(parts: &[&dyn Array], places: &[(usize, usize)]) -> Result<ArrayRef, ArrowError> {
     let mut starts = vec![0];
     parts.iter().for_each(|part| starts.push(starts[starts.len() - 1] + part.len()));

@@ -61,13 +61,13 @@ fn invalid_options_are_refused_with_key_found_and_expected() {
         ("format", "csv", "found 'csv', expected 'json'"),
         ("format", "(none)", "option 'format' is missing"),
         ("sink.batch.format", "xml", "expected 'array' or 'lines'"),
-        ("sink.batch.max-rows", "0", "a whole number greater than 0"),
+        ("sink.batch.max-rows", "0", "an integer greater than 0"),
         ("sink.batch.max-bytes", "1 gb", "a size from 1 byte to 64 mb"),
         ("sink.on-client-error", "retry", "expected 'fail' or 'drop'"),
         ("sink.idempotency-header", "a b", "the name of a header, or '' for none"),
         ("headers.Authorization", "Bearer hunter2", "found a secret in plain text"),
         ("headers.a b", "x", "is not the name of a header"),
-        ("headers.Content-Length", "5", "follows from the request"),
+        ("headers.Content-Length", "5", "is set automatically"),
         ("header.X", "5", "unknown option 'header.X'"),
     ] {
         let error = parse(&[(key, value)]).expect_err(message);

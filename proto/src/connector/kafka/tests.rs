@@ -100,13 +100,13 @@ fn values_are_checked_where_they_are_written() {
     for (more, expected) in [
         (&[("properties.security.protocol", "tls")][..], "found 'tls', expected 'plaintext', 'ssl'"),
         (&[("properties.sasl.mechanism", "GSSAPI")], "expected 'PLAIN', 'SCRAM-SHA-256', 'SCRAM-SHA-512'"),
-        (&[("properties.fetch.min.bytes", "many")], "expected a whole number"),
+        (&[("properties.fetch.min.bytes", "many")], "expected an integer"),
         (&[("properties.security.protocol", "SASL_SSL")], "'properties.sasl.mechanism' is missing"),
         (&[("properties.sasl.username", "u")], "expected 'properties.security.protocol' to be 'SASL_SSL'"),
         (&[("properties.ssl.ca.pem", "PEM")], "expected 'properties.security.protocol' to be 'SSL'"),
         (
             &[("properties.request.timeout.ms", "1"), ("properties.socket.timeout.ms", "2")],
-            "says again what another name of 'socket.timeout.ms' says",
+            "duplicates another name of 'socket.timeout.ms'",
         ),
     ] {
         let error = with(more).expect_err(expected);

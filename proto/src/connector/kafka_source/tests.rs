@@ -166,7 +166,7 @@ fn the_key_of_upsert_kafka_is_the_primary_key() {
     assert!(source.key.is_some(), "they are read from there");
     for (more, expected) in [
         (&[("value.format", "json")][..], "'key.format' is missing, expected a format for the columns of PRIMARY KEY"),
-        (&[("key.fields", "value"), formats[0], formats[1]], "expected PRIMARY KEY to say what the key"),
+        (&[("key.fields", "value"), formats[0], formats[1]], "expected PRIMARY KEY to define the key"),
         (&[("key.format", "json"), ("value.format", "debezium-json")], "expected a format of plain rows"),
         (&[("scan.startup.mode", "latest-offset"), formats[0], formats[1]], "unknown option 'scan.startup.mode'"),
     ] {

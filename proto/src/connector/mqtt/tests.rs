@@ -185,7 +185,7 @@ fn bad_options_say_what_was_found_and_what_would_be_accepted() {
         ("ack", "never", "'never'", "'log' or 'checkpoint'"),
         ("ingest.log.max-size", "1 mb", "'1 mb'", "at least 4 mb"),
         ("ingest.log.on-gap", "skip", "'skip'", "'fail' or 'continue'"),
-        ("mqtt.dedup.key", "value", "DOUBLE", "STRING, BYTES or a whole number"),
+        ("mqtt.dedup.key", "value", "DOUBLE", "STRING, BYTES or an integer type"),
         ("mqtt.dedup.key", "idd", "'idd'", "'property:NAME'"),
         ("keepalive", "5 s", "unknown option 'keepalive'", "'keep-alive'"),
     ] {
@@ -200,7 +200,7 @@ fn bad_options_say_what_was_found_and_what_would_be_accepted() {
     for (key, value, found) in [
         ("topic", "a/#", "'a/#'"),
         ("topic", "{value}", "of type DOUBLE"),
-        ("topic", "{none}", "no column of the table"),
+        ("topic", "{none}", "not a column of the table"),
         ("topic", "{id", "'{id'"),
         ("sink.user-properties", "a", "'a'"),
         ("sink.flush-timeout", "0 s", "'0 s'"),
@@ -209,7 +209,7 @@ fn bad_options_say_what_was_found_and_what_would_be_accepted() {
         assert!(error.contains(found) && error.contains("expected"), "{key}: {error}");
     }
     let old = [("protocol.version", "3.1.1"), ("sink.content-type", "text/plain")];
-    assert!(sink(&old).expect_err("3.1.1 has none").to_string().contains("'protocol.version' = '5'"));
+    assert!(sink(&old).expect_err("3.1.1 allows no password").to_string().contains("'protocol.version' = '5'"));
     let both = [("mqtt.dedup.key", "id"), ("ack", "checkpoint")];
     assert!(source(&both).expect_err("no log").to_string().contains("'ack' = 'log'"));
     let nobody = [("protocol.version", "3.1.1"), ("password", "${secret:x}")];

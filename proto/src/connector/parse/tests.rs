@@ -78,9 +78,9 @@ fn a_filesystem_source_takes_flinks_options() {
 fn flinks_options_of_a_source_have_flinks_values() {
     for (key, value, expected) in [
         ("scan.watermark.emit.strategy", "always", "expected 'on-event' or 'on-periodic'"),
-        ("scan.watermark.emit.on-event.gap", "0", "expected a whole number greater than 0"),
-        ("scan.parallelism", "0", "expected a whole number greater than 0"),
-        ("scan.parallelism", "many", "expected a whole number greater than 0"),
+        ("scan.watermark.emit.on-event.gap", "0", "expected an integer greater than 0"),
+        ("scan.parallelism", "0", "expected an integer greater than 0"),
+        ("scan.parallelism", "many", "expected an integer greater than 0"),
     ] {
         let error = source(&[("connector", "filesystem"), ("path", "x"), ("format", "json"), (key, value)]);
         let error = error.expect_err(expected).message;

@@ -17,7 +17,7 @@ pub struct Message {
     sparse: Vec<(u32, Target)>,
 }
 
-/// What a protobuf field number maps to.
+/// The column or oneof that a protobuf field number maps to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     Field(usize),

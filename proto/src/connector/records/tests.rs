@@ -120,5 +120,5 @@ fn protobuf_needs_a_descriptor_and_a_message() {
     let error = parse(&[("format", "protobuf"), name], &schema, false).unwrap_err();
     assert!(error.key == "protobuf.descriptor-file" && error.message.contains("--descriptor_set_out=FILE"), "{error}");
     let error = parse(&[("format", "protobuf"), name, ("protobuf.descriptor", "!")], &schema, false).unwrap_err();
-    assert!(error.message.contains("the descriptor is no base64"), "{error}");
+    assert!(error.message.contains("the descriptor is not valid base64"), "{error}");
 }

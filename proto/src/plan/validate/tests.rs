@@ -73,9 +73,9 @@ fn inconsistent_graphs_are_refused() {
 #[test]
 fn changelogs_reach_only_operators_that_accept_them() {
     refused(&[
-        ("takes a changelog, and its input is none", |plan| kind!(plan, 9, Sink).changelog = true),
+        ("takes a changelog, and its input is not one", |plan| kind!(plan, 9, Sink).changelog = true),
         ("does not take a changelog, and its input is one", |plan| kind!(plan, 10, Sink).changelog = false),
-        ("takes a changelog, and its input is none", |plan| kind!(plan, 7, GroupAggregate).retracting = true),
+        ("takes a changelog, and its input is not one", |plan| kind!(plan, 7, GroupAggregate).retracting = true),
         ("key: column 20 of", |plan| kind!(plan, 9, Sink).keys = vec![20]),
         ("its columns are", |plan| at(plan, 2).schema.fields[1].ty = DataType::Int32),
     ]);
@@ -135,7 +135,7 @@ fn invalid_windows_are_refused() {
         }),
         ("the time column 0 is STRING", |plan| kind!(plan, 4, WindowAssign).time = Time::Event { column: 0 }),
         ("differ in time zone", |plan| kind!(plan, 3, WindowAggregate).ltz = true),
-        ("its times are no instants", |plan| kind!(plan, 3, WindowAggregate).zone = Some("Europe/Oslo".into())),
+        ("its times are not instants", |plan| kind!(plan, 3, WindowAggregate).zone = Some("Europe/Oslo".into())),
         ("time zone 'Mars' is not known", |plan| kind!(plan, 5, WindowJoin).zone = Some("Mars".into())),
         ("late rows have no output in two phases", |plan| kind!(plan, 3, WindowAggregate).phase = Phase::Local),
         ("has no local phase", |plan| {
@@ -172,7 +172,7 @@ fn joins_lookups_and_models_that_do_not_fit_are_refused() {
         ("a key is BIGINT on the left and STRING on the right", |plan| {
             kind!(plan, 5, WindowJoin).keys = vec![(1, 0)];
         }),
-        ("a lookup is no Semi join", |plan| kind!(plan, 11, LookupJoin).kind = JoinKind::Semi),
+        ("a lookup cannot be a Semi join", |plan| kind!(plan, 11, LookupJoin).kind = JoinKind::Semi),
         ("a lookup without a key", |plan| kind!(plan, 11, LookupJoin).keys.clear()),
         ("key `id` twice", |plan| kind!(plan, 11, LookupJoin).keys[1].field.name = "id".into()),
         ("key `id` is STRING, and column 1 is BIGINT", |plan| {

@@ -12,15 +12,15 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::Endpoint;
 
 const CONNECT: Duration = Duration::from_secs(5);
-/// For the answer: the coordinator's log has to take a new member first.
+/// Timeout for the response. The coordinator must first commit the new member to its log.
 const ANSWER: Duration = Duration::from_secs(20);
 
-/// Whether another coordinator may do it, or the same one later.
+/// Whether the error is transient, so that another coordinator or a later attempt may succeed.
 pub fn passes(error: &Error) -> bool {
     matches!(error.code, Code::Unavailable | Code::NotLeader | Code::Internal)
 }
 
-/// A certificate for `key` from the first coordinator that answers. `token` is empty when the member has had one before.
+/// Requests a certificate for `key` from the first coordinator that responds. `token` is empty for a renewal.
 pub(super) async fn enrol(
     urls: &[String],
     way: &Way,
@@ -55,9 +55,9 @@ async fn ask(url: &str, way: &Way, request: EnrolRequest) -> Result<Enrolled> {
     Ok(timeout(ANSWER, answer).await.map_err(silent)??.into_inner())
 }
 
-/// A machine with a token for its first certificate.
+/// A request by a machine with a join token for its first certificate.
 pub struct Newcomer<'a> {
-    /// Where its identity is kept.
+    /// The directory of its `identity.json`.
     pub directory: &'a Path,
     pub role: Role,
     pub name: &'a str,
@@ -67,7 +67,7 @@ pub struct Newcomer<'a> {
 }
 
 impl Newcomer<'_> {
-    /// Makes `kept` a member. Tries until one of the coordinators has answered; an error is its answer.
+    /// Joins the cluster and updates `kept`. Retries until a coordinator responds; an error is that coordinator's rejection.
     pub async fn join(&self, kept: &mut Kept, clocks: &Clocks) -> Result<()> {
         let (way, key) = self.prepare(kept)?;
         let (mut pauses, mut told) = (Pauses::default(), String::new());
@@ -76,7 +76,7 @@ impl Newcomer<'_> {
             match self.ask(&way, &key).await {
                 Err(error) if passes(&error) => {
                     if told != error.message {
-                        tracing::warn!("cannot join the cluster yet: {error}; trying on");
+                        tracing::warn!("cannot join the cluster yet: {error}; retrying");
                         told = error.message;
                     }
                 }
@@ -86,14 +86,14 @@ impl Newcomer<'_> {
         }
     }
 
-    /// As [`Newcomer::join`], with one attempt at each coordinator.
+    /// Like [`Newcomer::join`], with one attempt per coordinator.
     pub async fn join_now(&self, kept: &mut Kept) -> Result<()> {
         let (way, key) = self.prepare(kept)?;
         let enrolled = self.ask(&way, &key).await?;
         self.keep(kept, &key, &enrolled)
     }
 
-    /// The way to a coordinator, and the key that it is to certify.
+    /// Returns the transport to a coordinator, and the key to be certified.
     fn prepare(&self, kept: &mut Kept) -> Result<(Way, String)> {
         let kind = self.role.name();
         let Some(root) = self.token.root else {
@@ -103,8 +103,8 @@ impl Newcomer<'_> {
             )));
         };
         let way = Pinned::new(root)?.way;
-        // A member is known by its key, whatever its token. A new one is kept before it is used: should the answer get lost,
-        // the same key asks again, and the token counts it once.
+        // A member is identified by its key, regardless of the token. Store a new key before using it: if the response
+        // is lost, the retry uses the same key, and the token is used up only once.
         if kept.is_member() {
             return Ok((way, kept.credentials.key.clone()));
         }

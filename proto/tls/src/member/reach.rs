@@ -1,5 +1,4 @@
-//! What a person says about the way to a cluster: its coordinators, and a token. All of it is checked before anything is
-//! dialled.
+//! The command-line flags for connecting to a cluster: its coordinators and a token. They are all checked before connecting.
 
 use super::{Kept, Result};
 use crate::{Role, Token};
@@ -11,23 +10,24 @@ use tonic::transport::Uri;
 
 const COORDINATOR_PORT: u16 = 7070;
 
-/// The flags of a program about this, as they were given.
+/// The unchecked flags for connecting to the coordinator.
 #[derive(Clone, Copy, Debug)]
 pub struct Reach<'a> {
     pub role: Role,
     /// The flag that names coordinators: `--coordinator`.
     pub flag: &'a str,
-    /// Empty: those of the last start.
+    /// Empty: use the coordinators stored at the last start.
     pub coordinators: &'a [String],
     /// A token, or the path of a file that holds it.
     pub join: Option<&'a str>,
-    /// The machine brings certificates of its own.
+    /// The machine has its own certificate files.
     pub files: bool,
     pub insecure: bool,
 }
 
 impl Reach<'_> {
-    /// The coordinators' URLs, of one scheme, and the token if one is needed. Without flags, URLs are those that are kept.
+    /// Returns the coordinators' URLs, which must share one scheme, and the token if one is needed. Without flags, the
+    /// stored URLs are used.
     pub fn check(&self, kept: &Kept) -> Result<(Vec<String>, Option<Token>)> {
         let token = self.token(kept.is_member())?;
         let given = if self.coordinators.is_empty() { &kept.coordinator } else { self.coordinators };
@@ -45,7 +45,7 @@ impl Reach<'_> {
         Ok((urls, token))
     }
 
-    /// None: there is none, or none is needed any more.
+    /// Reads the join token. `None` if none was given, or it is no longer needed.
     fn token(&self, is_member: bool) -> Result<Option<Token>> {
         let Some(given) = self.join else { return Ok(None) };
         if given.trim().starts_with("ef1.") {
@@ -53,17 +53,17 @@ impl Reach<'_> {
         }
         match std::fs::read_to_string(given) {
             Ok(text) => Token::parse(&text).map(Some).map_err(|e| Error::invalid(format!("--join {given}: {e}"))),
-            // A file that held it for the first start.
+            // The token file was only needed for the first start.
             Err(e) if e.kind() == ErrorKind::NotFound && is_member => Ok(None),
-            // Without the text: it may be a token that was cut.
+            // Do not echo the value: it may be a truncated token.
             Err(e) => Err(Error::invalid(format!(
                 "--join: this is neither a token, which begins with `ef1.`, nor a file that can be read: {e}"
             ))),
         }
     }
 
-    /// A coordinator's URL in full; HOST and HOST:PORT are short for it. `known`: the machine has a certificate or a token,
-    /// by which both sides know each other.
+    /// Expands HOST or HOST:PORT to a coordinator's full URL. `known`: the machine has a certificate or a token for
+    /// mutual authentication.
     fn url(&self, text: &str, known: bool) -> Result<String> {
         let (flag, role) = (self.flag, self.role.name());
         let malformed = || {
@@ -78,7 +78,7 @@ impl Reach<'_> {
         let uri: Uri = full.parse().map_err(|_| malformed())?;
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(malformed)?;
-        // `port_u16` is None for a port of 70000, too.
+        // `port_u16` is also `None` for an out-of-range port such as 70000.
         let port = match (authority.strip_prefix(host), uri.port_u16()) {
             (Some(""), _) => COORDINATOR_PORT,
             (Some(_), Some(port)) if port > 0 => port,
@@ -93,9 +93,9 @@ impl Reach<'_> {
                  `efctl token create --role {role}` prints, or give --tls-cert, --tls-key and --tls-ca"
             ))),
             Some("http") if !self.insecure && !is_loopback(host) => Err(Error::invalid(format!(
-                "{flag} {text}: it is on another machine, and what is said to it is not encrypted; join the cluster with \
-                 --join TOKEN, which `efctl token create --role {role}` prints, or give --insecure if the network between is \
-                 trusted"
+                "{flag} {text}: it is on another machine, and the connection is not encrypted; join the \
+                 cluster with --join TOKEN, which `efctl token create --role {role}` prints, or give \
+                 --insecure if the network between is trusted"
             ))),
             Some(scheme @ ("http" | "https")) => Ok(format!("{scheme}://{host}:{port}")),
             _ => Err(malformed()),
@@ -109,7 +109,7 @@ fn is_loopback(host: &str) -> bool {
 }
 
 impl Kept {
-    /// The tier of `--tier` or of the token, which must be the same if there are both.
+    /// The tier of `--tier` or of the token. If both are set, they must agree.
     pub fn tier(&self, role: Role, given: Option<Tier>) -> Result<Option<Tier>> {
         match (given, Tier::parse(&self.tier)) {
             (Some(given), Some(granted)) if given != granted => Err(Error::invalid(format!(
@@ -126,12 +126,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn coordinator_elsewhere_needs_a_certificate_or_the_word() {
+    fn remote_coordinator_needs_a_certificate_or_insecure() {
         let url = |text: &str, known, insecure| {
             let (role, flag) = (Role::Worker, "--coordinator");
             Reach { role, flag, coordinators: &[], join: None, files: false, insecure }.url(text, known)
         };
-        // Accepted plainly, with --insecure, and with a certificate.
+        // Each case: whether it is accepted by default, with --insecure, and with a certificate.
         for (text, full, accepted) in [
             ("http://127.0.0.1:7070", "http://127.0.0.1:7070", [true, true, true]),
             ("http://localhost:7070/", "http://localhost:7070", [true, true, true]),

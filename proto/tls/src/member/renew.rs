@@ -1,4 +1,4 @@
-//! Keeps a member's certificate valid. The rule is [`due`]; the [`Keeper`] carries it out and never gives up.
+//! Keeps a member's certificate valid. [`due`] decides when to renew; the [`Keeper`] does it and retries forever.
 
 use super::{Kept, Member, Result, enrol::enrol};
 use crate::{Credentials, Key, Pinned, Role, Way};
@@ -8,40 +8,40 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The clock is looked at again after this: it may have been set.
+/// Maximum sleep before the wall clock is checked again, because it may have been adjusted.
 const LOOK_MS: u64 = 60_000;
 
-/// The process's clocks, in milliseconds since the epoch.
+/// The process's wall clock and monotonic clock, in milliseconds since the epoch.
 #[derive(Clone)]
 pub struct Clocks {
     /// The time of day, which may be set while the process runs.
     pub wall: Arc<dyn Fn() -> u64 + Send + Sync>,
-    /// For pauses: it only goes forward.
+    /// The monotonic clock, for backoff.
     pub steady: Arc<dyn Fn() -> u64 + Send + Sync>,
 }
 
-/// What connections have shown of the certificate.
+/// Observations from connections that indicate whether the certificate needs renewal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Signs {
-    /// The fingerprint of the root that signs now.
+    /// The fingerprint of the current signing root.
     pub root: Option<String>,
     /// A coordinator has refused the certificate. Its clock may be right and the member's wrong.
     pub refused: bool,
-    /// The certificate was renewed for the key that it had.
+    /// The certificate was reissued for its existing key, which still needs to be replaced.
     pub old_key: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Due {
-    /// Nothing before this time.
+    /// Nothing to do before this time.
     At(u64),
-    /// A certificate for a new key, over a connection that the present one proves.
+    /// Request a certificate for a new key, authenticating with the current one.
     Renew,
-    /// The present certificate proves nothing any more: first another one for the same key.
+    /// The current certificate is no longer accepted: first request another one for the same key.
     Revive,
 }
 
-/// What is to be done about a certificate.
+/// Decides whether and how a certificate must be renewed.
 pub fn due(credentials: &Credentials, now_ms: u64, signs: &Signs) -> Due {
     let known = credentials.root_prints().unwrap_or_default();
     let lacks = |root: &String| known.iter().all(|known| known.to_string() != *root);
@@ -54,8 +54,7 @@ pub fn due(credentials: &Credentials, now_ms: u64, signs: &Signs) -> Due {
     }
 }
 
-/// Pauses between attempts: each is twice as long as the one before, and the first again when there was nothing to do
-/// for a while.
+/// Exponential backoff between attempts. It is reset after a quiet period.
 #[derive(Default)]
 pub(super) struct Pauses {
     begun_at_ms: Option<u64>,
@@ -72,18 +71,18 @@ impl Pauses {
         self.begun_at_ms = Some(now_ms);
     }
 
-    /// The next one need not wait longer than the first did.
+    /// Resets the backoff to its minimum.
     pub fn succeeded(&mut self) {
         self.pause_ms = Pauses::MIN_MS;
     }
 
-    /// Until the next attempt.
+    /// Time until the next attempt.
     pub fn left_ms(&self, now_ms: u64) -> u64 {
         self.begun_at_ms.map_or(0, |at_ms| (at_ms + self.pause_ms).saturating_sub(now_ms))
     }
 }
 
-/// Renews what a member keeps and has in force.
+/// Renews a member's certificate, both the stored copy and the active one.
 pub struct Keeper {
     pub directory: PathBuf,
     pub kept: Kept,
@@ -94,7 +93,7 @@ pub struct Keeper {
 }
 
 impl Keeper {
-    /// For as long as the process runs. A fault is told when it is new.
+    /// Runs for the life of the process. An error is logged only if it differs from the previous one.
     pub async fn run(mut self) {
         let mut signs = self.member.signs.subscribe();
         let (mut pauses, mut told) = (Pauses::default(), String::new());
@@ -117,7 +116,7 @@ impl Keeper {
                     told.clear();
                 }
                 Err(error) if error.message != told => {
-                    tracing::warn!("the {}'s certificate cannot be renewed: {error}; trying on", self.role.name());
+                    tracing::warn!("the {}'s certificate cannot be renewed: {error}; retrying", self.role.name());
                     told = error.message;
                 }
                 Err(_) => {}
@@ -134,7 +133,7 @@ impl Keeper {
             });
         }
         if self.kept.next_key.is_empty() {
-            // Stored before a coordinator hears of it.
+            // Store the new key before sending it to a coordinator.
             let next = Kept { next_key: Key::new()?.pem(), ..self.kept.clone() };
             next.save(&self.directory)?;
             self.kept = next;
@@ -147,20 +146,21 @@ impl Keeper {
     async fn renew(&mut self, way: &Way, key: String) -> Result<()> {
         let enrolled = enrol(&self.kept.coordinator, way, (self.role, &self.name), &key, "").await?;
         self.kept = self.kept.with(self.role, &self.name, &key, &enrolled)?;
-        // A full disk does not keep it from use: the next start has the key, which is stored, and asks again.
+        // Use the certificate even if saving it fails (a full disk): the key is already stored, so the next start can
+        // request it again.
         let saved = self.kept.save(&self.directory);
         self.member.current.replace(self.kept.credentials.clone())?;
         saved
     }
 
-    /// Over a connection that proves nothing of the member: a certificate is of use only to the owner of its key. The key
-    /// that the coordinator knows is the new one, if the last answer got lost.
+    /// Requests a certificate over a connection without client authentication, which is safe because only the key's
+    /// owner can use it. Also tries the next key, which the coordinator knows if the last response was lost.
     async fn revive(&mut self) -> Result<()> {
         let roots = self.kept.credentials.root_prints()?;
         let keys = [self.kept.credentials.key.clone(), self.kept.next_key.clone()];
         let mut last = Error::new(Code::Corrupt, "no root is known");
         for key in keys.iter().filter(|key| !key.is_empty()) {
-            // The newest comes last.
+            // Try the newest root, which is last, first.
             for root in roots.iter().rev() {
                 match self.renew(&Pinned::since(*root, self.kept.credentials.issued_at_ms)?.way, key.clone()).await {
                     Ok(()) => return Ok(()),

@@ -1,4 +1,4 @@
-//! Joining, renewing, and following files, against a coordinator that only lets workers in.
+//! Tests of joining, renewal and reloading files, against a mock coordinator that only enrols members.
 
 use super::renew::Pauses;
 use super::*;
@@ -7,11 +7,11 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-/// Nothing here takes that long unless it is broken.
+/// Timeout for test steps, which only a broken test reaches.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[test]
-fn certificate_is_renewed_at_half_of_its_life_and_sooner_if_something_is_wrong_with_it() {
+fn certificate_is_renewed_at_half_life_or_sooner_on_problems() {
     let authority = authority();
     let own = Credentials { issued_at_ms: 1_000, expires_at_ms: 3_000, ..credentials(&authority, Role::Worker, "w1") };
     let known = authority.root().expect("readable").to_string();
@@ -25,7 +25,7 @@ fn certificate_is_renewed_at_half_of_its_life_and_sooner_if_something_is_wrong_w
         (1_000, sign(Some("another"), false, false), Due::Renew),
         (3_000, sign(Some("another"), false, false), Due::Revive),
         (1_000, sign(None, false, true), Due::Renew),
-        // The coordinator's clock says that it has expired; or this one's has not been set since 1970.
+        // The certificate has expired by the coordinator's clock, or the local clock is still at 1970.
         (1_000, sign(Some(&known), true, false), Due::Revive),
         (0, Signs::default(), Due::At(2_000)),
     ] {
@@ -34,7 +34,7 @@ fn certificate_is_renewed_at_half_of_its_life_and_sooner_if_something_is_wrong_w
 }
 
 #[test]
-fn pauses_between_attempts_grow_and_begin_anew_after_a_quiet_time() {
+fn backoff_grows_and_resets_after_a_quiet_time() {
     let mut pauses = Pauses::default();
     assert_eq!(pauses.left_ms(5), 0, "the first attempt waits for nothing");
     let mut now_ms = 5;
@@ -56,7 +56,7 @@ struct Joined {
     running: JoinHandle<()>,
 }
 
-/// Site `plant-a/line 3`, which has joined and keeps its certificate.
+/// Site `plant-a/line 3`, which has joined and renews its certificate.
 async fn joined(gatekeeper: Gatekeeper) -> Joined {
     let directory = tempfile::tempdir().expect("a directory");
     let clocks = Clocks { wall: Arc::new(now_ms), steady: Arc::new(now_ms) };
@@ -125,7 +125,7 @@ async fn refused_renewal_is_tried_again() {
 }
 
 #[test]
-fn files_that_cannot_be_used_change_nothing_and_are_told_once() {
+fn unusable_files_change_nothing_and_are_reported_once() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = |name: &str| directory.path().join(name);
     let files = Files { certificate: path("cert"), key: path("key"), roots: path("ca") };
@@ -140,7 +140,7 @@ fn files_that_cannot_be_used_change_nothing_and_are_told_once() {
     let current = Current::new(files.read().expect("readable")).expect("usable");
     let mut last = files.read();
     assert_eq!(files.look(&current, is_same, &mut last), Ok(false), "nothing is new");
-    // The certificate comes before its key.
+    // The certificate is written before its key.
     std::fs::write(&files.certificate, &second.certificate).expect("writable");
     let error = files.look(&current, is_same, &mut last).expect_err("they do not fit");
     assert!(!error.message.contains("PRIVATE"), "{error}");

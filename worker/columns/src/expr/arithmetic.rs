@@ -91,7 +91,7 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
     })
 }
 
-/// `f` of every value of a number's column, for functions of one argument.
+/// Applies `f` to every value of a numeric column, for unary functions.
 pub(crate) fn map<T: ArrowPrimitiveType>(value: &Value, ty: &DataType, f: impl Fn(T::Native) -> T::Native) -> ArrayRef {
     typed(value.primitive::<T>().unary::<_, T>(f), ty)
 }

@@ -1,6 +1,6 @@
-//! Filter and projection as one program: what the Calc operator and the source's projection run.
+//! A compiled filter and projection, which the Calc operator and a source's projection run.
 //!
-//! When all rows pass nothing is copied, when none passes there is no batch, and else only the columns that the
+//! If all rows pass, nothing is copied; if none passes, no batch is returned. Otherwise only the columns that the
 //! projection reads are filtered.
 
 use super::{EvalContext, Program, all_set};
@@ -49,7 +49,7 @@ impl CalcProgram {
         Ok(CalcProgram { filter, project, schema: output.to_arrow(), used })
     }
 
-    /// The rows that pass, projected; None when none does.
+    /// Filters and projects a batch. Returns `None` if no row passes.
     pub fn run(&mut self, batch: &RecordBatch, ctx: &EvalContext) -> Result<Option<RecordBatch>> {
         if batch.num_rows() == 0 {
             return Ok(None);

@@ -1,8 +1,8 @@
-//! Comparisons as SQL has them: NULL in, NULL out (but for IS [NOT] DISTINCT FROM); `-0.0 = 0.0`; texts and bytes byte
-//! by byte. A column against a literal costs one compare a row.
+//! SQL comparisons: NULL in, NULL out (except for `IS [NOT] DISTINCT FROM`); `-0.0 = 0.0`; strings and bytes are
+//! compared bytewise. Comparing a column with a literal costs one comparison per row.
 //!
-//! Where values are told apart or put into an order, NaN equals itself and is greater than all other floats. The
-//! operators of a query ([`operator`]) are Java's, as in Flink: with a NaN on a side only `<>` holds.
+//! For grouping and ordering, NaN equals itself and is greater than all other floats. The comparison operators of a
+//! query ([`operator`]) follow Java, as in Flink: if either side is NaN, only `<>` is true.
 
 use super::decimal;
 use super::interval;
@@ -16,7 +16,7 @@ use ef_proto::schema::DataType;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-/// Bits of `f` over the values, 64 at a time and without bounds checks.
+/// Applies the predicate `f` and packs the results into a bitmap, 64 at a time and without bounds checks.
 #[inline(always)]
 pub(crate) fn pack<T: Copy>(values: &[T], f: impl Fn(T) -> bool) -> BooleanBuffer {
     let mut out = MutableBuffer::with_capacity(values.len().div_ceil(64) * 8);
@@ -47,7 +47,7 @@ fn pack2<T: Copy>(left: &[T], right: &[T], f: impl Fn(T, T) -> bool) -> BooleanB
 pub(crate) trait SqlOrd: Copy {
     fn same(self, other: Self) -> bool;
     fn less(self, other: Self) -> bool;
-    /// Not NaN, so that the plain operators tell the truth when this is the right side.
+    /// Whether the value is not NaN, so that the native operators are correct with it as the right operand.
     fn plain(self) -> bool {
         true
     }
@@ -108,7 +108,7 @@ const fn flipped(op: BinaryOp) -> BinaryOp {
 
 fn with_literal<T: SqlOrd + PartialOrd>(op: BinaryOp, values: &[T], literal: T) -> BooleanBuffer {
     if literal.plain() {
-        // A NaN in the column is greater than the literal: the negated forms say so with one compare.
+        // A NaN in the column is greater than the literal. The negated forms express that with one comparison.
         #[expect(clippy::neg_cmp_op_on_partial_ord, reason = "NaN >= literal is true in SQL")]
         return match op {
             BinaryOp::Eq => pack(values, |v| v == literal),
@@ -133,7 +133,7 @@ fn with_column<T: SqlOrd>(op: BinaryOp, left: &[T], right: &[T]) -> BooleanBuffe
     }
 }
 
-/// Bits of the comparison, whatever the NULLs; a constant side is never NULL here.
+/// The comparison's bitmap, ignoring NULLs. A constant operand is never NULL here.
 fn primitive<T: SqlOrd + PartialOrd>(
     op: BinaryOp,
     left: &Value,
@@ -187,7 +187,7 @@ fn by_row(rows: usize, f: impl Fn(usize) -> Option<bool>) -> BooleanBuffer {
 
 type Comparator = Box<dyn Fn(usize, usize) -> Ordering>;
 
-/// The order of two rows for the types that have no fast path, nested ones included (NULL first inside them).
+/// A row comparator for types without a fast path, including nested ones (in which NULL sorts first).
 fn comparator(lt: &DataType, rt: &DataType, left: ArrayRef, right: ArrayRef) -> Comparator {
     fn item(lt: &DataType, rt: &DataType, left: ArrayRef, right: ArrayRef) -> Comparator {
         let order = comparator(lt, rt, left.clone(), right.clone());
@@ -261,7 +261,7 @@ fn valid(value: &Value, rows: usize) -> BooleanBuffer {
     }
 }
 
-/// Java's comparisons: none holds for a NaN but `<>`.
+/// Java's comparisons: with a NaN, only `<>` is true.
 fn plain<T: Copy + PartialOrd>(
     op: BinaryOp,
     left: &Value,
@@ -293,7 +293,7 @@ fn plain<T: Copy + PartialOrd>(
     }
 }
 
-/// The kernel of an operator that a query has written: as [`binary`], but with Java's comparisons of floats.
+/// The kernel of a comparison operator in a query: like [`binary`], but with Java's comparison of floats.
 pub(crate) fn operator(op: BinaryOp, left: &DataType, right: &DataType) -> Option<Kernel> {
     if !op.is_comparison() || left != right {
         return binary(op, left, right);
@@ -309,7 +309,7 @@ pub(crate) fn operator(op: BinaryOp, left: &DataType, right: &DataType) -> Optio
     }
 }
 
-/// The bits where neither side is NULL.
+/// Wraps a comparison, so that the result is NULL where either operand is.
 fn nullable(bits: impl Fn(&Value, &Value, usize) -> BooleanBuffer + Send + Sync + 'static) -> Kernel {
     Box::new(move |args, rows| {
         let (l, r) = (&args[0], &args[1]);

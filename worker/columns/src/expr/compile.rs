@@ -1,4 +1,4 @@
-//! From a typed tree to a tree of kernels: checks types, folds constants, picks the kernel of every node.
+//! Compiles a typed expression into a tree of kernels: checks types, folds constants, and picks each node's kernel.
 
 use super::node::{Branch, Node, Rows};
 use super::value::{Kernel, Value, constant, masked, nulls};
@@ -75,7 +75,7 @@ fn null_operand(op: UnaryOp, ty: &DataType) -> DataType {
     if op == UnaryOp::Negate { ty.clone() } else { DataType::Boolean }
 }
 
-/// The node of `expr`, where a bare NULL takes the type that its place wants.
+/// Compiles an operand. An untyped NULL gets the type `wanted`.
 pub(crate) fn operand(expr: &Expr, wanted: &DataType) -> Result<Node> {
     if expr.ty == *wanted {
         return node(expr);
@@ -91,8 +91,8 @@ pub(crate) fn operand(expr: &Expr, wanted: &DataType) -> Result<Node> {
     Err(Error::invalid(format!("{expr}: is {}, where {wanted} is expected", expr.ty)))
 }
 
-/// The call, or its value when nothing in it depends on a row. A constant that fails is left to fail when a row needs
-/// it: it may stand in a branch that none takes.
+/// Builds a call node, or folds it if all arguments are constant. If folding fails, the error is deferred until a row
+/// needs the value, because it may be in a branch that no row takes.
 fn apply(expr: &Expr, kernel: Kernel, args: Vec<Node>) -> Node {
     let fixed = !args.is_empty() && args.iter().all(|arg| arg.constant().is_some());
     let node = Node::Apply { kernel, args, text: expr.to_string(), pure: true };
@@ -122,7 +122,7 @@ fn binary(expr: &Expr, op: BinaryOp, left: &Expr, right: &Expr) -> Result<Node> 
     if types.1 == DataType::Null {
         types.1 = types.0.clone();
     }
-    // An integer beside a decimal is a decimal without fraction.
+    // An integer combined with a decimal is cast to a decimal of scale 0.
     let whole = |ty: &DataType| match ty {
         DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => {
             Some(DataType::Decimal { precision: 19, scale: 0 })
@@ -167,7 +167,7 @@ fn columns(expr: &Expr) -> Vec<usize> {
     found.into_iter().collect()
 }
 
-/// Cheap, and cannot fail whatever the rows hold: columns, fields, constants, and comparisons of them.
+/// Whether the expression is cheap and cannot fail on any row: columns, fields, constants, and comparisons of them.
 fn total(expr: &Expr) -> bool {
     use BinaryOp::{And, Eq, Gt, GtEq, Lt, LtEq, NotEq, Or};
     let able = match &expr.kind {
@@ -200,7 +200,7 @@ fn case(expr: &Expr, branches: &[(Expr, Expr)], otherwise: Option<&Expr>) -> Res
     })
 }
 
-/// A field of a row is NULL where the row is.
+/// The kernel of a field access. The field is NULL wherever the ROW is NULL.
 fn field(row: &DataType, index: usize, ty: &DataType) -> Option<Kernel> {
     let DataType::Row(fields) = row else { return None };
     if fields.get(index)?.ty != *ty {

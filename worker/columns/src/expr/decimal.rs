@@ -1,6 +1,6 @@
-//! Exact decimal arithmetic on i128 with a 256-bit way out for intermediate results. The result's precision and scale
-//! come with the tree; digits beyond the scale are rounded half up (away from zero), and a result that its precision
-//! cannot hold is NULL, as in Flink.
+//! Exact decimal arithmetic on i128, with a 256-bit fallback for intermediate results. The expression's type gives the
+//! result's precision and scale. Excess fractional digits are rounded half up (ties to the larger magnitude), and a
+//! result that exceeds its precision is NULL, as in Flink.
 
 use super::compare::pack;
 use super::value::{Kernel, try_zip};
@@ -36,10 +36,10 @@ fn power256(n: u32) -> i256 {
     power
 }
 
-/// `a / b` rounded half up, away from zero.
+/// `a / b` rounded half up: ties go to the larger magnitude.
 fn divide_half_up(a: i256, b: i256) -> i256 {
     let (quotient, rest) = (a.wrapping_div(b), a.wrapping_rem(b).wrapping_abs());
-    // Twice the rest may be beyond 256 bits.
+    // Avoid doubling the remainder, which could overflow 256 bits.
     if rest >= b.wrapping_abs().wrapping_sub(rest) {
         let away = if a.is_negative() == b.is_negative() { i256::ONE } else { i256::MINUS_ONE };
         quotient.wrapping_add(away)
@@ -64,7 +64,7 @@ pub(crate) fn rescale(value: i128, from: i8, to: i8) -> Option<i128> {
     }
 }
 
-/// The same with the digits beyond the new scale cut off.
+/// Like `rescale`, but truncates instead of rounding.
 pub(crate) fn cut(value: i128, from: i8, to: i8) -> Option<i128> {
     match from as i32 - to as i32 {
         down @ 1..=38 => Some(value / POWERS[down as usize]),
@@ -115,7 +115,7 @@ pub(crate) fn write(out: &mut Vec<u8>, value: i128, scale: i8) {
     }
 }
 
-/// Reads `[+-]digits[.digits][e[+-]digits]` at a scale, rounded half up. None for anything else or too large.
+/// Parses `[+-]digits[.digits][e[+-]digits]` at a scale, rounding half up. Returns `None` on invalid input or overflow.
 pub(crate) fn parse(text: &[u8], precision: u8, scale: i8) -> Option<i128> {
     let (negative, text) = match text.first()? {
         b'-' => (true, &text[1..]),
@@ -132,7 +132,7 @@ pub(crate) fn parse(text: &[u8], precision: u8, scale: i8) -> Option<i128> {
     if whole.is_empty() && fraction.is_empty() {
         return None;
     }
-    // Digits up to the scale count; the next one rounds; the rest is only checked.
+    // Digits up to the scale are used, the next one determines rounding, and the rest are only validated.
     let wanted = (whole.len() as i64).saturating_add(exponent as i64).saturating_add(scale as i64);
     let mut value = 0i128;
     let mut seen = 0i64;
@@ -191,11 +191,11 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
                 let up = scale - ls + rs;
                 let power = power256(up.unsigned_abs());
                 if up < 0 {
-                    // A divisor beyond 256 bits leaves nothing of any dividend.
+                    // If the divisor overflows 256 bits, the quotient is 0.
                     let b = wide(b).checked_mul(power);
                     return finish(b.map_or(i256::ZERO, |b| divide_half_up(wide(a), b)), scale);
                 }
-                // And no divisor brings a dividend beyond 256 bits back to 38 digits.
+                // If the dividend overflows 256 bits, no divisor can bring it back to 38 digits.
                 match wide(a).checked_mul(power) {
                     Some(a) => finish(divide_half_up(a, wide(b)), scale),
                     None => Ok(TOO_LARGE),
@@ -234,7 +234,7 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
     }))
 }
 
-/// Stands for a result without a place in its type until it becomes NULL; beyond the 38 digits of any decimal.
+/// Sentinel for an overflowed result, which later becomes NULL. It is outside the range of any decimal.
 const TOO_LARGE: i128 = i128::MIN;
 
 fn null_if_too_large(array: ArrayRef) -> Result<ArrayRef, String> {

@@ -1,5 +1,5 @@
-//! Times and intervals: timestamp, date or time ± interval, the difference of two of them, intervals among
-//! themselves. Months are added first and keep to the end of a month, then days, then the rest.
+//! Time and interval arithmetic: timestamp, date or time ± interval, the difference of two times, and operations on
+//! intervals. Months are added first and clamp to the end of the month, then days, then the rest.
 
 use super::value::{Kernel, build, from_longs, longs, of_ticks, ticks, try_map};
 use crate::time::civil::{self, MILLIS_PER_DAY};
@@ -16,12 +16,12 @@ pub(crate) fn negate(v: IntervalMonthDayNano) -> IntervalMonthDayNano {
     IntervalMonthDayNano::new(v.months.wrapping_neg(), v.days.wrapping_neg(), v.nanoseconds.wrapping_neg())
 }
 
-/// Nanoseconds, with a month taken as 30 days: good for comparing, as PostgreSQL does.
+/// An interval's length in nanoseconds for comparisons. A month counts as 30 days, as in PostgreSQL.
 pub(crate) fn length(v: IntervalMonthDayNano) -> i128 {
     (v.months as i128 * 30 + v.days as i128) * NANOS_PER_DAY as i128 + v.nanoseconds as i128
 }
 
-/// Ticks moved by an interval; None where the end is out of range, whatever lies on the way.
+/// Adds an interval to ticks. Returns `None` only if the final result overflows.
 pub(crate) fn shift(ticks: i64, by: IntervalMonthDayNano, unit: Unit) -> Option<i64> {
     let per_day = civil::ticks_per_day(unit);
     let mut moved = ticks as i128;
@@ -105,7 +105,7 @@ fn scaled(interval_at: usize, number: DataType) -> Option<Kernel> {
     }))
 }
 
-/// Ticks of `from` in the unit of `to`, which a date lacks.
+/// The kernel of time ± interval. It computes in the unit of `to`, because a date has no unit.
 fn moved(from: DataType, to: DataType, time_at: usize, minus: bool) -> Kernel {
     Box::new(move |args, rows| {
         let time = longs(&args[time_at], &from)?;
@@ -114,7 +114,7 @@ fn moved(from: DataType, to: DataType, time_at: usize, minus: bool) -> Kernel {
         let unit = unit_of(&to);
         let simple = by.is_constant() && from == to && from.is_timestamp() && by.array().is_valid(0);
         if simple {
-            // The common `ts - INTERVAL '5' SECOND`: one addition a row.
+            // Fast path for the common `ts - INTERVAL '5' SECOND`: one addition per row.
             let v = interval.get(0).unwrap_or_default();
             let v = if minus { negate(v) } else { v };
             if v.months == 0
@@ -132,7 +132,7 @@ fn moved(from: DataType, to: DataType, time_at: usize, minus: bool) -> Kernel {
             let Some((t, v)) = time.get(row).zip(interval.get(row)) else { return Ok(None) };
             let v = if minus { negate(v) } else { v };
             let moved = match (&from, &to) {
-                // By whole days: hours beyond them change nothing.
+                // A date moves by whole days; the remaining hours are ignored.
                 (DataType::Date, DataType::Date) => t
                     .checked_mul(MILLIS_PER_DAY)
                     .and_then(|t| shift(t, days_of(v), Unit::Milli))

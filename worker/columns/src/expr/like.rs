@@ -1,5 +1,5 @@
 //! LIKE and ILIKE: `%` any characters, `_` one character, an escape character where the statement names one. Patterns
-//! that are an equality, a prefix, a suffix or a substring are matched as that.
+//! that are an equality, a prefix, a suffix or a substring have fast paths.
 
 use super::value::Kernel;
 use arrow_array::{ArrayRef, BooleanArray};
@@ -29,7 +29,9 @@ fn matcher(pattern: &str, escape: Option<char>) -> Result<Matcher, String> {
             c if Some(c) == escape => match chars.next() {
                 Some(next) if next == '%' || next == '_' || Some(next) == escape => next,
                 _ => {
-                    return Err(format!("LIKE pattern '{pattern}': escape `{c}` must stand before `%`, `_` or itself"));
+                    return Err(format!(
+                        "LIKE pattern '{pattern}': escape `{c}` must be followed by `%`, `_` or itself"
+                    ));
                 }
             },
             '%' => {
@@ -73,7 +75,7 @@ impl Matcher {
     }
 }
 
-/// Greedy with one point to come back to: the last `%` tried. Linear in memory, at worst text × pattern in time.
+/// Matches with a single backtracking point, the last `%`. Linear in memory, and at worst text × pattern in time.
 fn general(parts: &[Part], text: &str) -> bool {
     let (mut part, mut rest) = (0, text);
     let mut back: Option<(usize, &str)> = None;

@@ -1,5 +1,4 @@
-//! Three-valued logic: NOT, the IS tests, AND and OR of two columns, and IN. Which rows AND, OR and CASE evaluate at
-//! all is `node`'s business.
+//! Three-valued logic: NOT, the IS tests, AND and OR of two columns, and IN. `node` decides which rows AND, OR and CASE evaluate.
 
 use super::compare;
 use super::value::{Cells, Kernel, Longs, Value, longs};
@@ -59,7 +58,7 @@ pub(crate) fn combine(and: bool, left: &BooleanArray, right: &BooleanArray) -> B
         let (l, r) = (left.values(), right.values());
         return BooleanArray::new(if and { l & r } else { l | r }, None);
     }
-    // One side that decides is enough; both must be known otherwise.
+    // One decisive operand determines the result; otherwise both must be non-NULL.
     let decides = &known_as(left, !and) | &known_as(right, !and);
     let agrees = &known_as(left, and) & &known_as(right, and);
     let values = if and { agrees.clone() } else { decides.clone() };
@@ -123,7 +122,7 @@ pub(crate) fn in_list(
     }))
 }
 
-/// The non-NULL items as a set, and whether there was a NULL; None for types without one.
+/// The non-NULL items as a set, and whether there was a NULL. `None` for types that have no set representation.
 fn set_of(ty: &DataType, all: &[Value]) -> Option<(Set, bool)> {
     let has_null = all.iter().any(Value::is_null_constant);
     let items = all.iter().filter(|item| !item.is_null_constant());

@@ -1,6 +1,6 @@
-//! Expressions: `ef_proto::expr` trees compiled at task start to kernels over the closed set of physical types; one
-//! evaluator for every build. Constant sub-trees are folded, literals are never repeated per row. What a tree means
-//! is written in `ef_proto::expr`; [`feature_of`] names the cargo feature that a call needs.
+//! Expression evaluation. `ef_proto::expr` trees are compiled at task start to kernels over the supported physical
+//! types, with the same evaluator in every build. Constant subtrees are folded, and literals are never repeated per
+//! row. `ef_proto::expr` defines the semantics; [`feature_of`] names the cargo feature that a call needs.
 //!
 //! An error names the expression and the first offending value. The session's time zone is UTC.
 
@@ -32,11 +32,11 @@ use ef_proto::expr::Expr;
 use ef_proto::schema::{DataType, Schema};
 use node::{Node, Rows};
 
-/// What an evaluation takes from outside: the clock, read once a batch by the task, and how far event time is.
+/// The external inputs of an evaluation: the clock, which the task reads once per batch, and the current watermark.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EvalContext {
     pub now_ms: i64,
-    /// None: it has not begun.
+    /// `None` until the first watermark.
     pub watermark_ms: Option<i64>,
 }
 
@@ -53,8 +53,8 @@ pub struct Program {
 }
 
 impl Program {
-    /// Checks the tree against the columns of `input` and picks the kernels; everything that is wrong with the
-    /// expression itself (an unknown function, a bad pattern) is said here, not at the first row.
+    /// Checks the tree against the columns of `input` and picks the kernels. Errors in the expression itself (an
+    /// unknown function, a bad pattern) are reported here, not at the first row.
     pub fn compile(expr: &Expr, input: &Schema) -> Result<Program> {
         Ok(Program { node: compile::program(expr, input)?, ty: expr.ty.clone() })
     }
@@ -68,17 +68,17 @@ impl Program {
         self.evaluate_columns(batch.columns(), batch.num_rows(), ctx)
     }
 
-    /// The same over loose columns of `rows` rows each.
+    /// Like `evaluate`, for separate columns of `rows` rows each.
     pub fn evaluate_columns(&mut self, columns: &[ArrayRef], rows: usize, ctx: &EvalContext) -> Result<ArrayRef> {
         if rows == 0 {
-            // A constant that fails is evaluated for one row; none needs it here.
+            // Return early: a failing constant would be evaluated for one row, although no row needs it.
             return Ok(value::nulls(&self.ty, 0));
         }
         let EvalContext { now_ms, watermark_ms } = *ctx;
         Ok(self.node.evaluate(&Rows { columns, len: rows, now_ms, watermark_ms })?.to_array(rows))
     }
 
-    /// Of a boolean expression: the rows for which it is TRUE (neither FALSE nor NULL).
+    /// Evaluates a boolean expression, and returns the rows for which it is TRUE (neither FALSE nor NULL).
     pub fn passes(&mut self, batch: &RecordBatch, ctx: &EvalContext) -> Result<BooleanArray> {
         let array = self.evaluate(batch, ctx)?;
         let array = array.as_boolean_opt().ok_or_else(|| {

@@ -1,8 +1,8 @@
-//! A compiled expression tree and which of its parts are evaluated for which rows.
+//! A compiled expression tree, and the rules for which of its parts are evaluated on which rows.
 //!
-//! Kernels see whole columns. AND and OR leave out their right side when the left decides every row; should the right
-//! side fail, it is tried again on the undecided rows only, so that `x <> 0 AND 10 / x > 1` never fails. CASE
-//! evaluates a branch for the rows that take it.
+//! Kernels process whole columns. AND and OR skip their right side if the left side decides every row. If the right
+//! side fails, it is retried on the undecided rows only, so that `x <> 0 AND 10 / x > 1` never fails. CASE evaluates a
+//! branch for the rows that take it.
 
 use super::logic;
 use super::value::{Kernel, Value};
@@ -25,7 +25,7 @@ pub(crate) enum Node {
     Column(usize),
     Constant(ArrayRef),
     Now,
-    /// In a zone, or without one.
+    /// CURRENT_WATERMARK, with the time zone of its result type, if any.
     Watermark(Option<Arc<str>>),
     Apply {
         kernel: Kernel,
@@ -53,7 +53,7 @@ pub(crate) struct Branch {
     pub then: Node,
     pub when_columns: Vec<usize>,
     pub then_columns: Vec<usize>,
-    /// Cannot fail on any row: cheaper evaluated over all rows than over the ones that take the branch.
+    /// The expression cannot fail on any row, so it is evaluated on all rows, which is cheaper than filtering first.
     pub when_total: bool,
     pub then_total: bool,
 }
@@ -127,7 +127,7 @@ fn subset(node: &Node, columns: &[usize], chosen: &BooleanBuffer, rows: &Rows) -
     Ok(node.evaluate(&rows)?.to_array(len))
 }
 
-/// Puts the values of the chosen rows back to their places; the others are false.
+/// Scatters the values of the chosen rows back to their positions. All other rows are false.
 fn scatter(values: &BooleanArray, chosen: &BooleanBuffer) -> ArrayRef {
     let mut next = 0;
     let spread: BooleanArray = (0..chosen.len())
@@ -144,7 +144,7 @@ fn scatter(values: &BooleanArray, chosen: &BooleanBuffer) -> ArrayRef {
 
 fn case(branches: &[Branch], otherwise: &Branch, ty: &DataType, rows: &Rows) -> Result<Value> {
     let mut open = BooleanBuffer::new_set(rows.len);
-    // Which part's which row makes each row of the answer.
+    // For each result row, the index of its part and its row in that part.
     let mut places = vec![(0usize, 0usize); rows.len];
     let mut parts: Vec<ArrayRef> = Vec::new();
     for branch in branches.iter().chain([otherwise]) {

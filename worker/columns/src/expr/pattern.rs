@@ -39,7 +39,7 @@ enum Field {
 enum Item {
     Text(String),
     Number(Field, usize),
-    /// So many digits of the second.
+    /// The number of fractional digits of the second.
     Fraction(usize),
     MonthName {
         full: bool,
@@ -52,7 +52,7 @@ enum Item {
     Zone,
 }
 
-/// A compiled pattern.
+/// A compiled Java date and time pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pattern {
     items: Vec<Item>,
@@ -174,8 +174,8 @@ impl Pattern {
         }
     }
 
-    /// Seconds since the epoch and nanoseconds; parts that the pattern lacks are those of 1970-01-01 00:00:00. None
-    /// where the text does not match or names no moment.
+    /// Parses a string into seconds since the epoch and nanoseconds. Parts that the pattern lacks default to 1970-01-01
+    /// 00:00:00. Returns `None` if the string does not match or is not a valid time.
     pub fn parse(&self, text: &str) -> Option<(i64, u32)> {
         let (mut year, mut month, mut day, mut day_of_year) = (1970i64, 1u32, 1u32, None);
         let (mut hour, mut half_hour, mut afternoon, mut minute, mut second, mut nanos) = (0, None, false, 0, 0, 0u32);

@@ -1,5 +1,5 @@
-//! What a node of a compiled expression yields: a column, or one value that stands for every row. Also the few ways
-//! in which all kernels read and make columns. Constants are never repeated per row unless a caller needs a column.
+//! The result of a node of a compiled expression: a column, or a constant for all rows. Also the helpers with which
+//! kernels read and build columns. Constants are expanded per row only if a caller needs a column.
 
 use arrow_array::builder::StringBuilder;
 use arrow_array::cast::AsArray;
@@ -10,8 +10,8 @@ use ef_proto::expr::Scalar;
 use ef_proto::schema::{DataType, Unit};
 use std::sync::Arc;
 
-/// The computation of one node: arguments and the number of rows to a column of that many rows. When all arguments
-/// are constants it is called for one row. The message of an error names the offending value.
+/// The computation of one node: takes the arguments and a row count, and returns a column with that many rows. If all
+/// arguments are constants, it is called for one row. An error names the offending value.
 pub(crate) type Kernel = Box<dyn Fn(&[Value], usize) -> Result<ArrayRef, String> + Send + Sync>;
 
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ impl Value {
         self.is_constant() && (self.array().is_null(0) || self.array().data_type() == &arrow_schema::DataType::Null)
     }
 
-    /// As a column of `rows` rows.
+    /// Returns the value as a column of `rows` rows, expanding a constant.
     pub fn to_array(&self, rows: usize) -> ArrayRef {
         match self {
             Value::Array(array) => array.clone(),
@@ -82,12 +82,12 @@ pub(crate) fn nulls(ty: &DataType, rows: usize) -> ArrayRef {
     new_null_array(&ty.to_arrow(), rows)
 }
 
-/// The column with the Arrow type that carries `ty` (a zone, a decimal's scale); the physical type is right already.
+/// Sets the column's exact Arrow type for `ty` (its zone, a decimal's scale). The physical type must already match.
 pub(crate) fn typed<T: ArrowPrimitiveType>(array: PrimitiveArray<T>, ty: &DataType) -> ArrayRef {
     Arc::new(array.with_data_type(ty.to_arrow()))
 }
 
-/// `f` of every pair; it must not fail on the leftovers under NULLs.
+/// Applies `f` to every pair of values. `f` must tolerate the arbitrary values under NULLs.
 pub(crate) fn zip<T: ArrowPrimitiveType>(
     left: &Value,
     right: &Value,
@@ -116,7 +116,7 @@ pub(crate) fn zip<T: ArrowPrimitiveType>(
     typed(array, ty)
 }
 
-/// `f` of every pair of non-NULLs; the first error ends it.
+/// Applies `f` to every pair of non-NULL values, stopping at the first error.
 pub(crate) fn try_zip<T: ArrowPrimitiveType>(
     left: &Value,
     right: &Value,
@@ -152,7 +152,7 @@ pub(crate) fn try_zip<T: ArrowPrimitiveType>(
     Ok(typed(array, ty))
 }
 
-/// `f` of every value, and which values it refuses. It is asked about the leftovers under NULLs too.
+/// Applies `f` to every value, and returns a mask of the values that it rejects. `f` also sees the arbitrary values under NULLs.
 pub(crate) fn try_map<A: ArrowPrimitiveType, B: ArrowPrimitiveType>(
     array: &PrimitiveArray<A>,
     f: impl Fn(A::Native) -> Option<B::Native>,
@@ -172,7 +172,7 @@ pub(crate) fn try_map<A: ArrowPrimitiveType, B: ArrowPrimitiveType>(
     (PrimitiveArray::new(values.into(), array.nulls().cloned()), refused)
 }
 
-/// A text per row; the closure writes into the buffer and says whether the row has a value.
+/// Builds a string column. The closure writes a row into the buffer, and returns false for NULL.
 pub(crate) fn build_texts(
     rows: usize,
     mut write: impl FnMut(usize, &mut Vec<u8>) -> Result<bool, String>,
@@ -182,9 +182,9 @@ pub(crate) fn build_texts(
     for row in 0..rows {
         text.clear();
         if write(row, &mut text)? {
-            // Offsets of a column have 31 bits.
+            // A column's offsets are i32.
             if builder.values_slice().len() + text.len() > i32::MAX as usize {
-                return Err("the texts of one batch are longer than 2 GiB".into());
+                return Err("the strings of one batch are longer than 2 GiB".into());
             }
             builder.append_value(std::str::from_utf8(&text).map_err(|_| "bytes that are not UTF-8".to_string())?);
         } else {
@@ -194,7 +194,7 @@ pub(crate) fn build_texts(
     Ok(Arc::new(builder.finish()))
 }
 
-/// The kernel of a function from a text to a text; `write` is as for [`build_texts`], and NULL stays NULL.
+/// The kernel of a function from string to string. `write` is as for [`build_texts`], and NULL stays NULL.
 pub(crate) fn map_texts(write: impl Fn(&str, &mut Vec<u8>) -> Result<bool, String> + Send + Sync + 'static) -> Kernel {
     Box::new(move |args, rows| {
         let texts = args[0].texts();
@@ -230,7 +230,7 @@ pub(crate) fn write_joined<T>(
     }
 }
 
-/// A value per row of a primitive type.
+/// Builds a column of a primitive type from one value per row.
 pub(crate) fn build<T: ArrowPrimitiveType>(
     rows: usize,
     ty: &DataType,
@@ -243,7 +243,7 @@ pub(crate) fn build<T: ArrowPrimitiveType>(
     Ok(typed(builder.finish(), ty))
 }
 
-/// Signed integers, dates, times and timestamps as 64-bit numbers: unit, calendar and zone stay with the type.
+/// Reads signed integers, dates, times and timestamps as i64. Their unit and zone remain in the type.
 pub(crate) struct Longs<'a> {
     values: LongValues<'a>,
     nulls: Option<&'a NullBuffer>,
@@ -258,7 +258,7 @@ enum LongValues<'a> {
 }
 
 impl<'a> Longs<'a> {
-    /// None when the value's type is not carried by an integer.
+    /// Returns `None` if the value's type is not represented by an integer.
     pub fn of(value: &'a Value, ty: &DataType) -> Option<Longs<'a>> {
         let array = value.array();
         let values = match ty {
@@ -286,7 +286,7 @@ impl<'a> Longs<'a> {
     }
 }
 
-/// As [`Longs::of`], for a type that has to be carried by an integer.
+/// Like [`Longs::of`], but fails if the type is not represented by an integer.
 pub(crate) fn longs<'a>(value: &'a Value, ty: &DataType) -> Result<Longs<'a>, String> {
     Longs::of(value, ty).ok_or_else(|| format!("{ty} is not carried by an integer"))
 }
@@ -328,7 +328,7 @@ pub(crate) fn ticks(array: &ArrayRef, ty: &DataType) -> Option<Int64Array> {
     Some(Int64Array::new(values, array.nulls().cloned()))
 }
 
-/// A date, time or timestamp from ticks that fit it.
+/// Builds a date, time or timestamp column from ticks that are in its range.
 pub(crate) fn of_ticks(ticks: Int64Array, ty: &DataType) -> Result<ArrayRef, String> {
     Ok(match ty {
         DataType::Date => typed(ticks.unary::<_, Date32Type>(|v| v as i32), ty),
@@ -342,7 +342,7 @@ pub(crate) fn of_ticks(ticks: Int64Array, ty: &DataType) -> Result<ArrayRef, Str
     })
 }
 
-/// A column of an integer-carried type from 64-bit values that fit it.
+/// Builds a column of an integer-backed type from i64 values that are in its range.
 pub(crate) fn from_longs(
     rows: usize,
     ty: &DataType,
@@ -422,7 +422,7 @@ pub(crate) fn row_of(
     StructArray::try_new(fields, columns, nulls).map(|a| Arc::new(a) as ArrayRef).map_err(|e| e.to_string())
 }
 
-/// A field of a ROW as the rows show it: what lies under a NULL row is no value, and must not fail a cast.
+/// Applies a ROW's NULLs to one of its fields. A value hidden under a NULL row must not fail a cast.
 pub(crate) fn masked(column: &ArrayRef, rows: Option<&NullBuffer>) -> Result<ArrayRef, String> {
     let Some(rows) = rows else { return Ok(column.clone()) };
     arrow_select::nullif::nullif(column, &BooleanArray::new(!rows.inner(), None)).map_err(|e| e.to_string())

@@ -1,8 +1,8 @@
-//! The bytes of keys that fit no word, by group.
+//! Storage for keys that do not fit in an i64, by group.
 
 use crate::error::{Error, Result};
 
-/// Byte strings by group. Removed ones leave garbage until it is more than half.
+/// Byte strings by group. Removed ones remain as garbage until that exceeds half of the arena.
 #[derive(Default)]
 pub struct Arena {
     bytes: Vec<u8>,
@@ -10,7 +10,7 @@ pub struct Arena {
     garbage: usize,
 }
 
-/// Equality of byte strings. Short ones, as keys are, by two loads that may overlap: a call costs more.
+/// Compares byte strings. Short ones, as most keys are, use two possibly overlapping loads, which is cheaper than calling memcmp.
 #[inline(always)]
 pub fn same_bytes(a: &[u8], b: &[u8]) -> bool {
     fn words<const N: usize>(bytes: &[u8]) -> Option<(&[u8; N], &[u8; N])> {
@@ -24,7 +24,7 @@ pub fn same_bytes(a: &[u8], b: &[u8]) -> bool {
     }
 }
 
-/// Length of a removed span.
+/// The length that marks a removed span.
 const DEAD: u32 = u32::MAX;
 
 impl Arena {

@@ -1,4 +1,4 @@
-//! Columns of keys as plain values, and back.
+//! Converts key columns to and from plain values.
 
 use crate::error::{Code, Error, Result};
 use arrow_array::cast::AsArray;
@@ -9,7 +9,7 @@ use ef_proto::keys::float_bits;
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
-/// The values of an integer-like column as i64: in place when they are 64 bits wide, else through `wide`.
+/// The values of an integer-like column as i64: borrowed if they are 64 bits wide, otherwise copied into `wide`.
 pub fn as_i64<'a>(column: &'a ArrayRef, wide: &'a mut Vec<i64>) -> &'a [i64] {
     fn widen<'a, T: ArrowPrimitiveType>(column: &ArrayRef, wide: &'a mut Vec<i64>) -> &'a [i64]
     where
@@ -86,7 +86,7 @@ pub fn bytes_array<'a>(ty: &DataType, values: impl Iterator<Item = Option<&'a [u
     Ok(Arc::new(unsafe { arrow_array::StringArray::new_unchecked(offsets, bytes.into(), nulls) }))
 }
 
-/// Floats with -0.0 and NaN in their one form; other columns as they are.
+/// Normalizes -0.0 and NaN in float columns. Other columns are returned unchanged.
 pub fn normal_floats(column: &ArrayRef) -> ArrayRef {
     match column.data_type() {
         Arrow::Float64 => {

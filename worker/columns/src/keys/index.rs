@@ -1,12 +1,12 @@
-//! The hash index under a [`super::KeyTable`]: open addressing, one u64 a slot (the hash's low 32 bits and the group
-//! plus one), linear probing, removal by shifting back. It never needs the keys to grow, only to compare.
+//! The hash index of a [`super::KeyTable`]: open addressing with linear probing and backward-shift deletion. Each slot
+//! is one u64 (the hash's low 32 bits, and the group plus one). Keys are needed only for comparison, not for growing.
 
-/// Slots from which on a table no longer fits the cache and prefetching pays.
+/// From this many slots on, a table no longer fits in the cache, and prefetching pays off.
 const BIG: usize = 1 << 15;
 
 #[derive(Default)]
 pub struct Index {
-    /// 0 is empty.
+    /// 0 marks an empty slot.
     slots: Vec<u64>,
     len: usize,
 }
@@ -33,7 +33,7 @@ impl Index {
         (slot != 0).then(|| (slot as u32).wrapping_sub(1))
     }
 
-    /// The group with this hash for which `same` says that the keys are equal.
+    /// Finds the group with this hash for which `same` returns true.
     #[inline(always)]
     pub fn find(&self, hash: u64, same: impl Fn(u32) -> bool) -> Option<u32> {
         if self.slots.is_empty() {
@@ -92,7 +92,7 @@ impl Index {
             assert!(self.slots[hole] != 0, "group {group} is not in the index");
             hole = (hole + 1) & mask;
         }
-        // Close the hole with the entries behind it that may move there.
+        // Close the hole by shifting back the following entries that may move there.
         let mut at = hole;
         loop {
             at = (at + 1) & mask;
@@ -110,7 +110,7 @@ impl Index {
         self.len -= 1;
     }
 
-    /// Empty again. A large table that was nearly unused shrinks, so that clearing stays as cheap as filling was.
+    /// Empties the index. A large, nearly unused table is freed, so that clearing stays as cheap as filling was.
     pub fn clear(&mut self) {
         if self.slots.len() > 1024 && self.len * 16 < self.slots.len() {
             self.slots = Vec::new();

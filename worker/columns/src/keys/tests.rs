@@ -1,4 +1,4 @@
-//! Interning against a map of formatted keys; hashes against the scalar functions of the contract.
+//! Tests interning against a map of formatted keys, and hashes against the scalar functions of `ef_proto::keys`.
 
 use super::*;
 use arrow_array::cast::AsArray;
@@ -31,7 +31,7 @@ fn columns(kind: usize, rng: &mut SmallRng, rows: usize) -> (Vec<DataType>, Vec<
     }
 }
 
-/// A key as text under which equal keys are equal.
+/// Formats a key so that equal keys give equal strings.
 fn text_of(columns: &[ArrayRef], row: usize) -> String {
     columns
         .iter()
@@ -73,7 +73,7 @@ fn equal_keys_share_a_group_and_groups_give_their_keys_back() {
                     assert_eq!(table.hash_of(*group), hashes[selection.at(i)]);
                 }
                 assert_eq!(table.len(), expected.len());
-                // Removed keys come back as new groups; the others stay where they are.
+                // Removed keys get new groups when they return; the others keep theirs.
                 let gone: Vec<String> = expected.keys().filter(|_| rng.random_bool(0.3)).cloned().collect();
                 for key in gone {
                     table.remove(expected.remove(&key).unwrap());

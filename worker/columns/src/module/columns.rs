@@ -2,15 +2,15 @@
 //!
 //! ```text
 //! list    rows: u32, columns: u32, then each column
-//! column  values: u32, ends: u32, valid: u32      addresses; 0: there is none
+//! column  values: u32, ends: u32, valid: u32      addresses; 0: absent
 //! ```
 //!
 //! `values` are as wide as their type: BOOLEAN 1 byte, DATE and TIME 4, TIMESTAMP 8 (ticks of its precision), DECIMAL 16 (without
-//! its point). Of STRING and BYTES `values` are all bytes, and `ends` are rows + 1 places in them (u32), the first of them the
-//! start. `valid` has a byte for each row: 0 is NULL; without it no row is NULL.
+//! its point). For STRING and BYTES, `values` holds the concatenated bytes, and `ends` holds rows + 1 offsets (u32),
+//! the first of which is the start. `valid` has a byte for each row: 0 is NULL; without it no row is NULL.
 //!
-//! A result is one column; that of a table function a list: a column whose `ends` say which rows are whose, then those of
-//! the rows.
+//! A result is one column. A table function returns a list: a column whose `ends` assign output rows to input rows,
+//! then the output columns.
 
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BinaryArray, BooleanArray, ListArray, StringArray, StructArray, make_array};
@@ -26,7 +26,7 @@ const fn aligned(bytes: usize) -> usize {
     bytes.next_multiple_of(8)
 }
 
-/// Bytes of a value; None for texts.
+/// The width of a value in bytes. `None` for variable-length types.
 fn width(ty: &Arrow) -> Option<usize> {
     match ty {
         Arrow::Boolean | Arrow::Null => Some(1),
@@ -34,7 +34,7 @@ fn width(ty: &Arrow) -> Option<usize> {
     }
 }
 
-/// What the columns take.
+/// The bytes that the columns need in a module's memory.
 pub fn bytes(columns: &[ArrayRef], rows: usize) -> usize {
     let of = |column: &ArrayRef| {
         let valid = if column.null_count() > 0 { aligned(rows) } else { 0 };
@@ -45,7 +45,7 @@ pub fn bytes(columns: &[ArrayRef], rows: usize) -> usize {
     aligned(8 + COLUMN * columns.len()) + columns.iter().map(of).sum::<usize>()
 }
 
-/// The places of a column's texts, and their bytes from the first to the last of them.
+/// The offsets of a STRING or BYTES column, and the bytes from its first offset to its last.
 fn text(column: &ArrayRef) -> (&[i32], &[u8]) {
     let (ends, bytes): (&OffsetBuffer<i32>, &Buffer) = match column.data_type() {
         Arrow::Utf8 => (column.as_string::<i32>().offsets(), column.as_string::<i32>().values()),
@@ -54,7 +54,7 @@ fn text(column: &ArrayRef) -> (&[i32], &[u8]) {
     (ends, &bytes[ends[0] as usize..ends[ends.len() - 1] as usize])
 }
 
-/// Writes a list at an address with room for it; answers with the address behind it.
+/// Writes a list of columns at `start`, where there must be enough space. Returns the address after it.
 pub fn write(columns: &[ArrayRef], rows: usize, memory: &mut [u8], start: u32) -> Result<u32, String> {
     let mut at = start as usize + aligned(8 + COLUMN * columns.len());
     let mut head = [rows as u32, columns.len() as u32].map(u32::to_le_bytes).concat();
@@ -94,7 +94,7 @@ pub fn write(columns: &[ArrayRef], rows: usize, memory: &mut [u8], start: u32) -
     Ok(at as u32)
 }
 
-/// A column of `rows` rows at an address that a module gave.
+/// Reads a result of `rows` rows at an address that the module returned.
 pub fn read(memory: &[u8], at: u32, rows: usize, ty: &DataType) -> Result<ArrayRef, String> {
     let DataType::Array(item) = ty else { return column(memory, at as usize, rows, ty) };
     let DataType::Row(fields) = item.as_ref() else { return Err(format!("a result of type {ty}")) };
@@ -150,7 +150,7 @@ fn booleans(bytes: &[u8]) -> BooleanBuffer {
     bytes.iter().map(|byte| *byte != 0).collect()
 }
 
-/// Ascending places from 0 to at most `most`, one more than there are rows.
+/// Reads `rows + 1` offsets, which must ascend from 0 to at most `most`.
 fn places(memory: &[u8], at: u32, rows: usize, most: usize) -> Result<OffsetBuffer<i32>, String> {
     let bytes = part(memory, at, 4 * (rows + 1))?;
     let places: Vec<i32> = bytes.chunks_exact(4).map(|b| i32::from_le_bytes([b[0], b[1], b[2], b[3]])).collect();

@@ -1,4 +1,4 @@
-//! A build without the sandbox: the feature `wasm` is off.
+//! The stub of the sandbox, for builds without the feature `wasm`.
 
 use crate::error::{Error, Result};
 use arrow_array::ArrayRef;
@@ -22,6 +22,6 @@ impl Sandbox {
         _more: Option<(&[ArrayRef], usize)>,
         _ty: &DataType,
     ) -> std::result::Result<ArrayRef, String> {
-        Err(format!("{name}: this build has no functions of one's own"))
+        Err(format!("{name}: this build has no user-defined functions"))
     }
 }

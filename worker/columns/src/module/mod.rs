@@ -1,7 +1,7 @@
-//! Functions of one's own: the WebAssembly modules of plans, compiled once for a process and called by batches.
+//! User-defined functions: the WebAssembly modules of plans, compiled once per process and called per batch.
 //!
-//! A module sees its arguments and nothing else: no files, no network, no clock. `columns.rs` says how columns lie in its
-//! memory. A call changes nothing that a later one may rely on: instances take turns, and one that failed is not used again.
+//! A module sees only its arguments: no files, no network, no clock. `columns.rs` describes the layout of columns in
+//! its memory. A call must not rely on earlier calls: instances are pooled, and one that failed is discarded.
 
 #[cfg(feature = "wasm")]
 mod columns;
@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
 
 enum Module {
-    /// The functions are those of this program.
+    /// The functions are linked into this binary.
     Native(Vec<u8>),
     Sandboxed(Sandbox),
 }
@@ -42,12 +42,12 @@ impl Module {
     }
 }
 
-/// Those that a deployment holds, by digest.
+/// The modules that some deployment has loaded, by digest.
 static MODULES: LazyLock<Mutex<HashMap<String, Weak<Module>>>> = LazyLock::new(Mutex::default);
 
-/// The modules of a plan; its operators find their functions as long as somebody has this.
+/// Keeps a plan's modules loaded. Its operators can find their functions as long as this value exists.
 #[derive(Clone)]
-pub struct Modules(#[expect(dead_code, reason = "held for those who ask for them by name")] Vec<Arc<Module>>);
+pub struct Modules(#[expect(dead_code, reason = "keeps the modules alive for lookups by name")] Vec<Arc<Module>>);
 
 impl Modules {
     pub fn load(plan: &BTreeMap<String, Vec<u8>>) -> Result<Modules> {
@@ -67,10 +67,10 @@ impl Modules {
     }
 }
 
-/// A column that a module is given: a value for each row, or for each group.
+/// An argument column of a user-defined function: one value per row, or per group.
 pub type Column = ArrayRef;
 
-/// A function of a module.
+/// A user-defined function of a loaded module.
 #[derive(Clone)]
 pub struct Function {
     name: String,
@@ -78,7 +78,7 @@ pub struct Function {
 }
 
 impl Function {
-    /// By its name in the plan.
+    /// Finds a function by its reference in the plan.
     pub fn find(reference: &str) -> Result<Function> {
         let known = MODULES.lock().unwrap_or_else(PoisonError::into_inner);
         let found = of_reference(reference).and_then(|(name, digest)| Some((name, known.get(digest)?.upgrade()?)));
@@ -87,8 +87,8 @@ impl Function {
         Ok(Function { name: name.into(), module })
     }
 
-    /// Calls what the module exports under the function's name and `end`. Two lists, because an aggregate is given states by
-    /// groups and arguments by rows. The result has a row for each of the first list's `rows`.
+    /// Calls the export with the function's name and the suffix `end`. An aggregate needs two lists: states by group,
+    /// and arguments by row. The result has as many rows as the first list.
     pub fn call(
         &self,
         end: &str,

@@ -1,5 +1,5 @@
-//! Functions in Rust, for those who build a program of their own from the library: `CREATE FUNCTION f AS 'native'`. The plan has
-//! their declarations in the form of a module; every process that runs the job must have them.
+//! Native Rust functions, for applications that embed the library: `CREATE FUNCTION f AS 'native'`. The plan holds
+//! their declarations as a module; every process that runs the job must register them.
 
 use arrow_array::{Array, ArrayRef};
 use ef_proto::function::module;
@@ -10,7 +10,7 @@ use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 /// A function takes columns and their number of rows, and returns a column with as many.
 type Native = dyn Fn(&[ArrayRef], usize) -> Result<ArrayRef, String> + Send + Sync;
 
-/// By name; each with its declaration.
+/// The registered functions by name, each with its declaration.
 static FUNCTIONS: LazyLock<Mutex<BTreeMap<String, (String, Arc<Native>)>>> = LazyLock::new(Mutex::default);
 
 /// Adds a function that is declared as in `scalar dew_point(DOUBLE, DOUBLE) RETURNS DOUBLE`, before any job is planned.
@@ -28,7 +28,7 @@ pub fn add(
     Ok(())
 }
 
-/// What plans have of all functions; None without any.
+/// The module that declares all registered functions, for plans. `None` if there are none.
 pub fn declarations() -> Option<Vec<u8>> {
     let functions = FUNCTIONS.lock().unwrap_or_else(PoisonError::into_inner);
     let lines: Vec<&str> = functions.values().map(|(declaration, _)| declaration.as_str()).collect();
@@ -39,7 +39,7 @@ pub(super) fn call(name: &str, columns: &[ArrayRef], rows: usize, ty: &DataType)
     let functions = FUNCTIONS.lock().unwrap_or_else(PoisonError::into_inner);
     let found = functions.get(name).map(|(_, function)| function.clone());
     drop(functions);
-    let function = found.ok_or_else(|| format!("{name}: this program was built without this function"))?;
+    let function = found.ok_or_else(|| format!("{name}: this binary was built without this function"))?;
     let result = function(columns, rows).map_err(|error| format!("{name}: {error}"))?;
     match result.len() == rows && *result.data_type() == ty.to_arrow() {
         true => Ok(result),
@@ -61,7 +61,7 @@ mod tests {
     use arrow_array::types::Int64Type;
 
     #[test]
-    fn a_function_of_the_program_is_called_as_one_of_a_module() {
+    fn native_function_is_called_like_a_module_function() {
         let twice = |columns: &[ArrayRef], _: usize| {
             let column = columns[0].as_primitive::<Int64Type>();
             Ok(Arc::new(column.unary::<_, Int64Type>(|n| n * 2)) as ArrayRef)

@@ -7,13 +7,14 @@ use ef_proto::schema::DataType;
 use std::sync::{LazyLock, Mutex, PoisonError};
 use wasmtime::{Caller, Config, Engine, Extern, InstancePre, Linker, Memory, ResourceLimiter, Store, TypedFunc};
 
-/// Memories and tables of one instance.
+/// Maximum total size of one instance's memories and tables.
 const MEMORY_BYTES_MAX: usize = 64 << 20;
-/// An instance with more memory is not kept for the next call.
+/// An instance that uses more memory is not reused.
 const KEPT_BYTES_MAX: usize = 4 << 20;
-/// Instances that wait for a call.
+/// Maximum number of pooled instances.
 const IDLE_MAX: usize = 16;
-/// Instructions of one call, and as many more for each row: some milliseconds. What needs more does not end.
+/// Fuel (instructions) per call, plus an allowance per row of a few milliseconds. A call that needs more is assumed not
+/// to terminate.
 const FUEL: u64 = 100_000_000;
 const FUEL_OF_ROW: u64 = 1_000_000;
 
@@ -29,7 +30,7 @@ pub struct Sandbox {
     idle: Mutex<Vec<Instance>>,
 }
 
-/// What an instance has taken of [`MEMORY_BYTES_MAX`].
+/// Tracks how much of [`MEMORY_BYTES_MAX`] an instance uses.
 #[derive(Default)]
 struct Taken {
     bytes: usize,
@@ -38,7 +39,7 @@ struct Taken {
 impl Taken {
     fn grow(&mut self, current: usize, desired: usize, maximum: Option<usize>, size: usize) -> bool {
         let bytes = desired.saturating_sub(current).saturating_mul(size).saturating_add(self.bytes);
-        // Beyond its own maximum nothing grows, so nothing is taken.
+        // Growth beyond the declared maximum fails anyway, so do not count it.
         let grows = bytes <= MEMORY_BYTES_MAX && maximum.is_none_or(|maximum| desired <= maximum);
         if grows {
             self.bytes = bytes;
@@ -52,18 +53,18 @@ impl ResourceLimiter for Taken {
         Ok(self.grow(current, desired, maximum, 1))
     }
 
-    /// An element is a pointer.
+    /// Counts each table element as one pointer.
     fn table_growing(&mut self, current: usize, desired: usize, maximum: Option<usize>) -> wasmtime::Result<bool> {
         Ok(self.grow(current, desired, maximum, size_of::<usize>()))
     }
 }
 
-/// One that can be called.
+/// An instantiated module, ready to be called.
 struct Instance {
     store: Store<Taken>,
     instance: wasmtime::Instance,
     memory: Memory,
-    /// `edgeflow_reserve(bytes) -> address`: room for arguments until the next call.
+    /// `edgeflow_reserve(bytes) -> address`: reserves space for the arguments until the next call.
     reserve: TypedFunc<u32, u32>,
 }
 
@@ -156,7 +157,7 @@ impl Instance {
         let room = memory.len().checked_sub(at as usize);
         if room.is_none_or(|room| room < bytes) || !at.is_multiple_of(8) {
             return Err(format!(
-                "`edgeflow_reserve` answered {at} for {bytes} bytes; expected: room at a multiple of 8"
+                "`edgeflow_reserve` answered {at} for {bytes} bytes; expected: free space at a multiple of 8"
             ));
         }
         let mut starts = [0; 2];
@@ -171,11 +172,11 @@ impl Instance {
     }
 }
 
-/// What went wrong, without the addresses of the module.
+/// Describes the error, without the module's backtrace addresses.
 fn reason(error: &wasmtime::Error) -> String {
     match error.downcast_ref::<wasmtime::Trap>() {
-        Some(wasmtime::Trap::OutOfFuel) => "it does not come to an end".into(),
-        Some(wasmtime::Trap::UnreachableCodeReached) => "it has given up (a panic or an abort)".into(),
+        Some(wasmtime::Trap::OutOfFuel) => "it does not terminate".into(),
+        Some(wasmtime::Trap::UnreachableCodeReached) => "it has trapped (a panic or an abort)".into(),
         Some(trap) => trap.to_string(),
         None => error.root_cause().to_string(),
     }

@@ -1,4 +1,4 @@
-//! Modules written by hand: what they may do, and what becomes of those that do wrong.
+//! Tests with modules in WebAssembly text: what they may do, and how misbehaving ones are handled.
 
 use super::*;
 use arrow_array::cast::AsArray;
@@ -31,7 +31,7 @@ fn call(body: &str, columns: &[ArrayRef], ty: DataType) -> std::result::Result<A
     function.call("", (columns, rows), None, &ty)
 }
 
-/// Answers with the first column as it came.
+/// Returns the first column unchanged.
 const ECHO: &str = "(i32.add (local.get $list) (i32.const 8))";
 
 #[test]
@@ -59,11 +59,11 @@ fn columns_of_all_types_go_in_and_come_back() {
 }
 
 #[test]
-fn a_function_that_does_wrong_fails_with_words_and_the_next_call_works() {
+fn failing_function_reports_an_error_and_the_next_call_works() {
     let one: ArrayRef = Arc::new(Int32Array::from(vec![1]));
     let wrong = [
-        ("(loop $l (br $l)) (i32.const 0)", "f: it does not come to an end"),
-        ("(unreachable)", "f: it has given up"),
+        ("(loop $l (br $l)) (i32.const 0)", "f: it does not terminate"),
+        ("(unreachable)", "f: it has trapped"),
         ("(call $fail (i32.const 64) (i32.const 15)) (i32.const 0)", "f: the pump is dry"),
         ("(i32.const 131064)", "outside of its memory"),
         ("(i32.const -8)", "outside of its memory"),
@@ -74,7 +74,7 @@ fn a_function_that_does_wrong_fails_with_words_and_the_next_call_works() {
         let error = call(body, std::slice::from_ref(&one), DataType::Int32).unwrap_err();
         assert!(error.contains(expected), "{body}: {error}");
     }
-    // Fails where the value is 7, and else answers with it.
+    // Fails if the value is 7, and otherwise returns it.
     let body = "(if (i32.eq (i32.load (i32.load offset=8 (local.get $list))) (i32.const 7)) (then unreachable)) \
                 (i32.add (local.get $list) (i32.const 8))";
     let (_held, function) = function(&module(body)).expect("it can be used");
@@ -89,14 +89,14 @@ fn a_function_that_does_wrong_fails_with_words_and_the_next_call_works() {
 }
 
 #[test]
-fn memory_is_bounded_and_nothing_else_is_there() {
-    // Asks for a gigabyte, and answers with what it was told: -1.
+fn memory_is_bounded_and_imports_are_refused() {
+    // Requests a gigabyte, and returns the result of that request: -1.
     let body = "(i32.store (i32.const 128) (memory.grow (i32.const 16384))) (i32.store (i32.const 256) (i32.const 128)) \
                 (i32.store (i32.const 260) (i32.const 0)) (i32.store (i32.const 264) (i32.const 0)) (i32.const 256)";
     let one: ArrayRef = Arc::new(Int32Array::from(vec![1]));
     let grown = call(body, std::slice::from_ref(&one), DataType::Int32).expect("it goes on");
     assert_eq!(grown.as_primitive::<Int32Type>().value(0), -1);
-    // Asks for ten million functions in a table, which are 80 MB, and then for a thousand.
+    // Requests a table of ten million functions (80 MB), and then one of a thousand.
     for (elements, expected) in [(10_000_000, -1), (1_000, 1)] {
         let grow = format!("(table.grow $t (ref.null func) (i32.const {elements}))");
         let text = module(&body.replace("(memory.grow (i32.const 16384))", &grow));
@@ -114,7 +114,7 @@ fn memory_is_bounded_and_nothing_else_is_there() {
 }
 
 #[test]
-fn functions_are_there_as_long_as_somebody_has_their_module() {
+fn functions_are_available_while_their_module_is_loaded() {
     let (held, function) = function(&module(ECHO)).expect("it can be used");
     let reference = {
         let known = MODULES.lock().unwrap();
@@ -128,7 +128,7 @@ fn functions_are_there_as_long_as_somebody_has_their_module() {
 }
 
 #[test]
-fn a_table_function_answers_with_rows_and_whose_they_are() {
+fn table_function_returns_rows_with_their_input_row() {
     // Two rows for the first row, none for the second: 10, 20.
     let data = r#"(data (i32.const 512) "\02\00\00\00\02\00\00\00"
                      "\00\00\00\00\40\02\00\00\00\00\00\00" "\50\02\00\00\00\00\00\00\00\00\00\00")

@@ -1,6 +1,6 @@
 //! Civil dates and times ↔ ticks since the epoch, and their text. Proleptic Gregorian calendar, UTC, no leap seconds.
 //!
-//! Promises: no allocation beyond the output buffer, no panic on any bytes, every written text parses back to the
+//! Guarantees: no allocation beyond the output buffer, no panic on any bytes, every written text parses back to the
 //! same ticks. Leaves Java patterns (`DATE_FORMAT`) to `expr::pattern` and the choice of a style to the formats.
 
 use ef_proto::schema::Unit;
@@ -8,14 +8,14 @@ use ef_proto::schema::Unit;
 pub const MILLIS_PER_DAY: i64 = 86_400_000;
 pub const SECONDS_PER_DAY: i64 = 86_400;
 
-/// How many digits of a second to write.
+/// How many fractional digits of a second to write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fraction {
     /// All digits of the unit: `.000` for milliseconds.
     Full,
     /// Without trailing zeros, and without the point where nothing is left.
     Short,
-    /// Exactly so many (0 to 9), cut off, not rounded.
+    /// Exactly this many digits (0 to 9), truncated rather than rounded.
     Digits(u8),
 }
 
@@ -109,7 +109,7 @@ fn number(text: &[u8], at: &mut usize, max: usize) -> Option<u32> {
     (*at > start).then_some(value)
 }
 
-/// Two digits at a fixed place; a value over 99 where they are not digits.
+/// Parses two digits at `at`. Returns a value over 99 if they are not digits.
 #[inline(always)]
 fn two(text: &[u8], at: usize) -> u32 {
     let (tens, ones) = (text[at].wrapping_sub(b'0'), text[at + 1].wrapping_sub(b'0'));
@@ -120,7 +120,8 @@ fn skip(text: &[u8], at: &mut usize, byte: u8) -> Option<()> {
     (text.get(*at) == Some(&byte)).then(|| *at += 1)
 }
 
-/// `yyyy-MM-dd`, months and days of one digit and years of four to nine (and negative) too. Moves `at` behind it.
+/// Parses `yyyy-MM-dd` and advances `at` past it. Also accepts one-digit months and days, and years of four to nine
+/// digits, which may be negative.
 #[inline]
 fn date_at(text: &[u8], at: &mut usize) -> Option<i64> {
     let (year, month, day);
@@ -153,7 +154,7 @@ pub(crate) fn checked_date(year: i64, month: u32, day: u32) -> Option<i64> {
     valid.then(|| days_from_civil(year, month, day))
 }
 
-/// `HH:mm[:ss[.fraction]]`; seconds and nanoseconds of the day. Moves `at` behind it.
+/// Parses `HH:mm[:ss[.fraction]]` into seconds of the day and nanoseconds, and advances `at` past it.
 #[inline]
 fn time_at(text: &[u8], at: &mut usize) -> Option<(u32, u32)> {
     let (hour, minute, second);
@@ -182,7 +183,7 @@ fn time_at(text: &[u8], at: &mut usize) -> Option<(u32, u32)> {
     Some((hour * 3600 + minute * 60 + second, nanos))
 }
 
-/// `Z`, `+hh:mm`, `-hhmm` or `+hh`; seconds east of Greenwich.
+/// Parses `Z`, `+hh:mm`, `-hhmm` or `+hh` into seconds east of UTC.
 pub(super) fn offset_at(text: &[u8], at: &mut usize) -> Option<i64> {
     let sign = match text.get(*at)? {
         b'Z' | b'z' => {
@@ -237,7 +238,7 @@ pub fn parse_timestamp(text: &[u8], unit: Unit) -> Option<i64> {
     ticks(seconds, nanos, unit)
 }
 
-/// Ticks of a second since the epoch and the nanoseconds that follow it, cut to the unit.
+/// Converts seconds since the epoch and nanoseconds to ticks of `unit`, truncating.
 #[inline]
 pub fn ticks(seconds: i64, nanos: u32, unit: Unit) -> Option<i64> {
     let fraction = (nanos / (1_000_000 / unit.per_milli() as u32)) as i64;

@@ -1,15 +1,15 @@
-//! Dates and times in the forms that people, spreadsheets and logs write: day or month first, names of months, 12-hour
-//! clocks, a zone behind a blank. `civil` reads ISO's forms faster; this is asked where it gives up.
+//! Lenient parsing of dates and times as users, spreadsheets and logs write them: day or month first, month names,
+//! 12-hour clocks, a zone after a space. `civil` parses ISO formats faster; this is the fallback.
 //!
-//! Text that could be two different days is a [`Doubt`], never one of them.
+//! A string that could mean two different days is rejected with a [`Doubt`], never guessed.
 
 use super::civil::{self, checked_date};
 use ef_proto::connector::DateOrder;
 
-/// A day, a time of the day, or both.
+/// A parsed date, time of day, or both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moment {
-    /// Since 1970-01-01.
+    /// Days since 1970-01-01.
     pub days: Option<i64>,
     /// Second of the day (86400 for 24:00) and nanoseconds.
     pub clock: Option<(u32, u32)>,
@@ -17,16 +17,16 @@ pub struct Moment {
     pub offset: Option<i64>,
 }
 
-/// Why text is no moment.
+/// Why a string cannot be parsed as a date or time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Doubt {
-    /// No form that is known, or no day of the calendar.
+    /// The format is unknown, or the date does not exist.
     Form,
-    /// Day and month may be the other way round, or are so against the order that was given.
+    /// The order of day and month is ambiguous, or contradicts the configured order.
     Order,
 }
 
-/// First the names that any three letters stand for.
+/// English month names, which are tried first. Any prefix of at least three letters matches.
 const MONTHS: [&str; 12] = [
     "january",
     "february",
@@ -58,7 +58,7 @@ const GERMAN_MONTHS: [(&str, u32); 13] = [
 ];
 const WEEKDAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 
-/// Years of two digits below this one are of this century.
+/// Two-digit years below this are in the 2000s, the others in the 1900s.
 const CENTURY_TURNS: i64 = 69;
 
 pub fn parse(text: &[u8], order: Option<DateOrder>) -> Result<Moment, Doubt> {
@@ -75,7 +75,7 @@ pub fn parse(text: &[u8], order: Option<DateOrder>) -> Result<Moment, Doubt> {
     scan.skip(b",");
     let mut moment = Moment::default();
     if scan.at < text.len() {
-        // Behind `20260314` the time may follow without a mark.
+        // After `20260314`, the time may follow without a separator.
         if !scan.skip(b" Tt:_") && !scan.peek().is_ascii_digit() {
             return Err(Doubt::Form);
         }
@@ -105,7 +105,7 @@ impl Scan<'_> {
         self.text.get(self.at).copied().unwrap_or(0)
     }
 
-    /// Passes over all of these bytes that come; whether there was one.
+    /// Skips any run of these bytes. Returns whether there was at least one.
     fn skip(&mut self, bytes: &[u8]) -> bool {
         let start = self.at;
         while self.at < self.text.len() && bytes.contains(&self.text[self.at]) {
@@ -141,14 +141,14 @@ impl Scan<'_> {
         }
     }
 
-    /// The letters at the cursor, in small ones. Every byte of a letter beyond ASCII counts as one.
+    /// The word at the cursor in lower case, and its length in bytes. Every non-ASCII byte counts as a letter.
     fn word(&self) -> (String, usize) {
         let letter = |byte: &u8| byte.is_ascii_alphabetic() || *byte >= 0x80;
         let length = self.text[self.at..].iter().take(20).take_while(|byte| letter(byte)).count();
         (String::from_utf8_lossy(&self.text[self.at..self.at + length]).to_lowercase(), length)
     }
 
-    /// One of `names`, or its first letters, three at least.
+    /// Parses one of `names`, or a prefix of at least three letters. Returns its 1-based index.
     fn named(&mut self, names: &[&str]) -> Option<u32> {
         let (word, length) = self.word();
         let index = names.iter().position(|name| word.len() >= 3 && name.starts_with(&word))?;
@@ -171,7 +171,7 @@ impl Scan<'_> {
         })
     }
 
-    /// Year (None: it stands behind the time), month, day.
+    /// Parses a date into year, month and day. The year is `None` if it follows the time.
     fn date(&mut self, order: Option<DateOrder>) -> Result<(Option<i64>, u32, u32), Doubt> {
         const BETWEEN: &[u8] = b" .,-/";
         if let Some(month) = self.month() {
@@ -191,7 +191,7 @@ impl Scan<'_> {
         let start = self.at;
         let (first, digits) = self.number().ok_or(Doubt::Form)?;
         if matches!(digits, 8 | 12 | 14) {
-            // `20260314`, and the time without a mark between them.
+            // `20260314`, possibly followed by the time without a separator.
             self.at = start + 8;
             let (month, day) = (self.pair(4 + start), self.pair(6 + start));
             return Ok((Some((self.pair(start) * 100 + self.pair(start + 2)) as i64), month, day));
@@ -201,7 +201,7 @@ impl Scan<'_> {
         if !self.skip(BETWEEN) {
             return Err(Doubt::Form);
         }
-        // `14. 3. 2026` has blanks.
+        // `14. 3. 2026` has spaces after the dots.
         let plain = self.at == between + 1
             || (separator == b'.' && self.text[between + 1..self.at].iter().all(|byte| *byte == b' '));
         if let Some(month) = self.month() {
@@ -229,11 +229,11 @@ impl Scan<'_> {
         let year = if last_digits == 2 { short_year(last) } else { last };
         let first = first as u32;
         let (days_first, months_first) = (checked_date(year, second, first), checked_date(year, first, second));
-        // Points stand where the day is first, by the standards of all who write them.
+        // Every locale that writes dates with dots puts the day first.
         let order = order.or((separator == b'.').then_some(DateOrder::DayFirst));
         let day_first = match order {
             Some(order) => order == DateOrder::DayFirst,
-            // It may be the year that comes first.
+            // Ambiguous: the first number could also be a two-digit year.
             None if last_digits == 2 && checked_date(short_year(first as i64), second, last as u32).is_some() => {
                 return Err(Doubt::Order);
             }
@@ -250,7 +250,7 @@ impl Scan<'_> {
         }
     }
 
-    /// `st`, `nd`, `rd`, `th` behind a day.
+    /// Skips the ordinal suffix of a day: `st`, `nd`, `rd` or `th`.
     fn ordinal(&mut self) {
         let (word, length) = self.word();
         if matches!(word.as_str(), "st" | "nd" | "rd" | "th") {
@@ -263,7 +263,7 @@ impl Scan<'_> {
         (self.text[at] - b'0') as u32 * 10 + (self.text[at + 1] - b'0') as u32
     }
 
-    /// `7:05`, `07:05:09,5`, `7 PM`; behind a date also `070509`.
+    /// Parses a time such as `7:05`, `07:05:09,5` or `7 PM`; after a date also `070509`.
     fn clock(&mut self, behind_date: bool) -> Option<(u32, u32)> {
         self.skip(b" ");
         let start = self.at;
@@ -311,7 +311,7 @@ impl Scan<'_> {
         valid.then_some((hour * 3600 + minute * 60 + second, nanos))
     }
 
-    /// AM or PM; the cursor stays where there is neither.
+    /// Parses AM or PM. The cursor does not move if there is neither.
     fn afternoon(&mut self) -> Option<bool> {
         let start = self.at;
         self.skip(b" ");
@@ -331,7 +331,8 @@ impl Scan<'_> {
         None
     }
 
-    /// `Z`, `UTC`, `+02:00`, `+0200[Europe/Berlin]`, a blank before it or none; the cursor stays where there is none.
+    /// Parses a zone such as `Z`, `UTC`, `+02:00` or `+0200[Europe/Berlin]`, with an optional leading space. The cursor
+    /// does not move if there is none.
     fn zone(&mut self) -> Option<i64> {
         let start = self.at;
         self.skip(b" ");
@@ -349,7 +350,7 @@ impl Scan<'_> {
         } else if self.peek() == b'['
             && let Some(length) = self.text[self.at..].iter().position(|byte| *byte == b']')
         {
-            // The name says no more than the offset before it.
+            // Skip the zone's name: the preceding offset is sufficient.
             self.at += length + 1;
         }
         offset

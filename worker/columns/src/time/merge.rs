@@ -1,15 +1,16 @@
-//! The watermark of a task is the smallest of its active channels' watermarks, and never goes back.
+//! Merges watermarks: a task's watermark is the minimum over its active channels, and never decreases.
 //!
-//! An idle channel does not hold back the others; when all are idle the task is idle too. Then nothing will move the
-//! slower ones any more, so event time first goes on to the greatest of their watermarks (as in Flink): what the
-//! faster ones have completed fires. A channel that comes back from idleness with an older watermark does not pull
-//! the result back: its rows are late.
+//! An idle channel does not hold back the others; when all are idle, the task is idle too. Nothing will advance the
+//! slower channels then, so event time first advances to the maximum of their watermarks, as in Flink, and windows that
+//! the faster ones have completed fire. A channel that becomes active again with an older watermark does not lower the
+//! result: its rows are late.
 //!
-//! A channel at the end of time has no more rows and counts as closed, so that it cannot end the time of an idle one;
-//! event time ends when all open channels, idle ones included, are there.
+//! A channel at `END_OF_TIME` has no more rows and counts as closed, so that it cannot end event time for an idle one.
+//! Event time ends when all open channels, including idle ones, have reached it.
 //!
-//! A watermark promises that no older row follows; others of its own time may. Operators that would wait for these are told
-//! when event time has settled: no channel that stands at the result has anything more to read now.
+//! A watermark guarantees that no older row follows, but rows with exactly its time may. Operators that would wait for
+//! those are notified when event time has settled: no channel at the merged watermark has anything more to read for
+//! now.
 
 use crate::frame::END_OF_TIME;
 
@@ -18,17 +19,17 @@ struct Channel {
     watermark: i64,
     idle: bool,
     closed: bool,
-    /// Its sources have nothing more to read; until its next row.
+    /// The channel's sources have nothing more to read for now. Reset by its next row.
     settled: bool,
 }
 
-/// What the merge has to say to those below.
+/// The change of the merged watermark or idle status, to be sent downstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     None,
-    /// i64::MIN: the task counts again, and has no watermark yet.
+    /// The watermark advanced. `i64::MIN`: the task is active again, but has no watermark yet.
     Advanced(i64),
-    /// Idle from now on, after event time has gone on to this.
+    /// The task is idle from now on, after first advancing the watermark to this value, if any.
     Idle(Option<i64>),
 }
 
@@ -37,10 +38,10 @@ pub enum Change {
 pub struct Merge {
     channels: Vec<Channel>,
     current: Option<i64>,
-    /// The greatest watermark of any channel, before the end of time.
+    /// The maximum watermark of any channel, excluding `END_OF_TIME`.
     greatest: Option<i64>,
     idle: bool,
-    /// Those below know that event time has settled here.
+    /// The watermark that was last reported downstream as settled.
     settled: Option<i64>,
 }
 
@@ -51,8 +52,8 @@ impl Merge {
         merge
     }
 
-    /// A channel that holds back the result until it says something. Numbers may be opened in any order.
-    /// After idleness the others count until then.
+    /// Opens a channel, which holds back the result until it sends a watermark or becomes idle. Channels may be opened
+    /// in any order. An idle task stays idle until a channel advances.
     pub fn open(&mut self, channel: usize) {
         if self.channels.len() <= channel {
             let closed = Channel { watermark: i64::MIN, idle: false, closed: true, settled: false };
@@ -61,7 +62,7 @@ impl Merge {
         self.channels[channel] = Channel { watermark: i64::MIN, idle: false, closed: false, settled: false };
     }
 
-    /// A channel that has come as far as this before. What that means for the others shows when one of them goes on.
+    /// Opens a channel at an earlier known watermark. The merged watermark is updated when a channel next advances.
     pub fn open_at(&mut self, channel: usize, watermark: i64) {
         self.open(channel);
         self.channels[channel].watermark = watermark;
@@ -72,7 +73,7 @@ impl Merge {
         self.current
     }
 
-    /// How far the fastest channel has come before its end, if the merged watermark is behind that.
+    /// The fastest channel's watermark, excluding `END_OF_TIME`, if it is ahead of the merged watermark.
     pub fn lead(&self) -> Option<i64> {
         self.greatest.filter(|greatest| *greatest > self.current.unwrap_or(i64::MIN))
     }
@@ -85,31 +86,31 @@ impl Merge {
         c.idle = false;
         let was_idle = std::mem::replace(&mut self.idle, false);
         match self.merged() {
-            // Those below count this task again, even where its watermark has not moved, or there is none yet.
+            // Notify downstream that the task is active again, even if its watermark is unchanged or does not exist yet.
             Change::None if was_idle => {
                 self.settled = None;
                 Change::Advanced(self.current.unwrap_or(i64::MIN))
             }
-            // The channel ended; the others rest as before.
+            // The channel ended, and the others are still idle.
             Change::Idle(None) if was_idle => Change::None,
             change => change,
         }
     }
 
-    /// The channel has come to here, and has nothing more to read now.
+    /// Advances the channel, and marks that it has nothing more to read for now.
     pub fn settle(&mut self, channel: usize, watermark: i64) -> Change {
         let change = self.advance(channel, watermark);
         self.channels[channel].settled = true;
         change
     }
 
-    /// The channel has brought rows.
+    /// Notes that the channel has delivered rows, so it is no longer settled.
     pub fn stir(&mut self, channel: usize) {
         self.channels[channel].settled = false;
         self.settled = None;
     }
 
-    /// Where event time has settled, if those below do not know it yet. That the task is idle says as much.
+    /// The watermark at which event time has settled, unless that was already reported downstream. Idleness implies it.
     pub fn settled(&mut self) -> Option<i64> {
         let current = self.current.filter(|at| !self.idle && *at != END_OF_TIME && self.settled != Some(*at))?;
         let waits = |c: &Channel| !c.closed && !c.idle && !c.settled && c.watermark <= current;
@@ -125,15 +126,15 @@ impl Merge {
         self.merged()
     }
 
-    /// The channel ended: it no longer holds anything back. The end of the last one is no end of time: an unbounded
+    /// Closes a channel, which then holds nothing back. Closing the last one does not end event time: an unbounded
     /// source may open another.
     pub fn close(&mut self, channel: usize) -> Change {
         self.channels[channel].closed = true;
         self.merged()
     }
 
-    /// No channel is open or all are idle, and that has lasted, or nobody below is to wait for what the channels bring: the
-    /// task is idle until a channel advances.
+    /// Marks the task idle until a channel advances. Used if no channel has been active for long enough, or if
+    /// downstream operators should not wait for this task.
     pub fn rest(&mut self) -> Change {
         if std::mem::replace(&mut self.idle, true) { Change::None } else { Change::Idle(None) }
     }
@@ -146,7 +147,7 @@ impl Merge {
         }
         match live().filter(|c| !c.idle).map(|c| c.watermark).min() {
             Some(least) => match self.reach(least) {
-                // Those below would count the task again.
+                // Stay idle: `Advanced` would mark the task active downstream.
                 Change::Advanced(watermark) if self.idle => Change::Idle(Some(watermark)),
                 change => change,
             },
@@ -174,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn least_of_the_active_channels_and_never_back() {
+    fn watermark_is_the_minimum_of_active_channels_and_never_decreases() {
         let mut m = Merge::new(2);
         assert_eq!(m.advance(0, 10), Change::None);
         assert_eq!(m.advance(1, 5), Change::Advanced(5));
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn channels_that_open_one_after_the_other_do_not_go_on_before_all_are_there() {
+    fn watermark_waits_for_channels_that_open_one_after_another() {
         let mut m = Merge::default();
         m.open_at(0, 100);
         m.open_at(1, 5);
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn event_time_settles_when_no_channel_that_stands_there_has_more_to_read() {
+    fn event_time_settles_when_no_channel_at_the_watermark_has_more_to_read() {
         let mut m = Merge::new(2);
         m.advance(0, 10);
         assert_eq!((m.advance(1, 5), m.settled()), (Change::Advanced(5), None));
@@ -205,7 +206,7 @@ mod tests {
         m.stir(1);
         assert_eq!(m.settled(), None);
         assert_eq!((m.settle(1, 5), m.settled()), (Change::None, Some(5)), "there were rows since");
-        // The first one has been settled all the time.
+        // The first channel has been settled the whole time.
         assert_eq!((m.advance(1, 20), m.settled()), (Change::Advanced(10), Some(10)));
         assert_eq!((m.advance(0, 15), m.settled()), (Change::Advanced(15), None));
         m.idle(0);
@@ -214,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn all_idle_says_so_once() {
+    fn idleness_is_reported_once() {
         let mut m = Merge::new(2);
         assert_eq!(m.idle(0), Change::None);
         assert_eq!(m.idle(1), Change::Idle(None));
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn back_from_idleness_it_says_where_it_is() {
+    fn watermark_is_reported_again_after_idleness() {
         let mut m = Merge::new(1);
         assert_eq!(m.advance(0, 7), Change::Advanced(7));
         assert_eq!(m.idle(0), Change::Idle(None));
@@ -232,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn when_the_last_active_channel_falls_idle_time_goes_on_to_the_furthest() {
+    fn watermark_advances_to_the_maximum_when_all_channels_are_idle() {
         let mut m = Merge::new(2);
         m.advance(0, 100);
         assert_eq!(m.advance(1, 11), Change::Advanced(11));
@@ -266,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_channel_that_ends_while_all_are_idle_wakes_nobody() {
+    fn channel_that_ends_while_all_are_idle_keeps_the_task_idle() {
         let mut m = Merge::new(2);
         m.idle(0);
         assert_eq!(m.idle(1), Change::Idle(None));
@@ -275,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn without_channels_it_rests_until_one_advances() {
+    fn task_without_channels_is_idle_until_one_advances() {
         let mut m = Merge::new(1);
         m.advance(0, 7);
         assert_eq!(m.close(0), Change::None);
@@ -287,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn channel_that_wakes_without_a_watermark_holds_back_those_below() {
+    fn channel_that_wakes_without_a_watermark_holds_back_downstream() {
         let (mut rests, mut below) = (Merge::default(), Merge::new(2));
         assert_eq!(rests.rest(), Change::Idle(None));
         below.idle(0);
@@ -301,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn task_for_which_nobody_waits_does_not_count_again_when_one_of_its_channels_falls_silent() {
+    fn idle_task_stays_idle_when_one_of_its_channels_becomes_idle() {
         let mut m = Merge::new(2);
         m.advance(0, 10);
         assert_eq!(m.advance(1, 5), Change::Advanced(5));
@@ -311,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn closed_channels_hold_nothing_back_and_a_new_one_goes_on_from_there() {
+    fn closed_channels_hold_nothing_back_and_a_new_one_continues_from_there() {
         let mut m = Merge::new(2);
         m.advance(0, 1);
         assert_eq!(m.close(1), Change::Advanced(1));

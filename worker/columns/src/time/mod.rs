@@ -1,4 +1,5 @@
-//! Event time: civil time and its text, the merge of watermarks over channels or lanes, the clock of windows.
+//! Event time: parsing and formatting of civil time, merging of watermarks over channels or partitions, and the local
+//! time of windows.
 
 pub mod civil;
 pub mod forms;

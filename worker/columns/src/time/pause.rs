@@ -1,16 +1,16 @@
-//! Event time while an input is silent (`scan.watermark.idle-timeout`): it goes on by the clock, so that windows come out
-//! that are over. This is no watermark: it is never ahead of what the last row and the silence since allow, nothing
-//! becomes late by it, and it ends with the next row.
+//! Event time while an input is idle (`scan.watermark.idle-timeout`): it advances with the clock, so that finished
+//! windows are emitted. This is not a watermark: it never exceeds the last row's time plus the idle time since, it
+//! makes no row late, and it ends with the next row.
 //!
-//! Windows that other windows feed wait a moment longer for what comes out above them.
+//! Windows that are fed by other windows wait slightly longer, for the upstream results.
 
 use crate::frame::END_OF_TIME;
 
-/// Less is no silence, however short the idle timeout is: a row may be on its way through a broker, or a file is about to be
-/// looked at again.
+/// Minimum idle time, however short the idle timeout is: a row may still be in a broker, or a file may be about to be
+/// polled again.
 const SILENCE_MS: i64 = 2_000;
 
-/// For each operator with windows above this one.
+/// Additional delay for each upstream window operator.
 const LEVEL_MS: i64 = 1_000;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -21,18 +21,18 @@ pub struct Pause {
 }
 
 impl Pause {
-    /// `levels`: how many operators with windows or other state are between the sources and this one. `feeds`: there are
-    /// others behind it.
+    /// `levels` is the number of stateful operators between the sources and this one. `feeds` is true if there are more
+    /// downstream.
     pub fn new(levels: u32, feeds: bool) -> Pause {
         Pause { levels, feeds, since_ms: None }
     }
 
-    /// What comes out twice would be counted twice by those behind.
+    /// Whether stateful operators are downstream, which would count a result twice if it were emitted twice.
     pub fn feeds(&self) -> bool {
         self.feeds
     }
 
-    /// All inputs have been silent since; None: event time stands still.
+    /// Starts an idle period: all inputs have been silent since `since_ms`. `None`: event time does not advance.
     pub fn begin(&mut self, since_ms: Option<i64>) {
         self.since_ms = since_ms;
     }
@@ -45,7 +45,7 @@ impl Pause {
         self.since_ms.is_some()
     }
 
-    /// Where event time would be; None unless that is beyond the watermark.
+    /// The extrapolated event time. `None` unless it is beyond the watermark.
     pub fn reached(&self, watermark: i64, now_ms: i64) -> Option<i64> {
         let silent = now_ms.saturating_sub(self.since_ms?).saturating_sub(i64::from(self.levels) * LEVEL_MS);
         let counts = silent >= SILENCE_MS && !matches!(watermark, i64::MIN | END_OF_TIME);
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn event_time_goes_on_with_the_silence_and_stands_still_without() {
+    fn event_time_advances_only_while_idle() {
         let mut pause = Pause::new(0, false);
         assert_eq!(pause.reached(100, 9_000), None);
         pause.begin(Some(5_000));

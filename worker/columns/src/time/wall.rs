@@ -1,8 +1,8 @@
-//! The time that windows are counted in: that of the rows, or for instants what the clocks of the session's time zone
-//! show, so that a day lasts from midnight to midnight also where the clocks change.
+//! The time scale of windows: the rows' own time or, for instants, local time in the session's time zone, so that a day
+//! lasts from midnight to midnight even across daylight-saving transitions.
 //!
-//! Of an hour that exists twice both are in one window, and it fires when the second has passed; an hour that is skipped
-//! has no rows. As in Flink.
+//! As in Flink, both occurrences of a repeated hour are in one window, which fires after the second, and a skipped hour
+//! has no rows.
 
 use crate::error::{Error, Result};
 use ef_proto::zone::{WallClock, Zone};
@@ -11,18 +11,18 @@ use ef_proto::zone::{WallClock, Zone};
 pub struct Wall(Option<WallClock>);
 
 impl Wall {
-    /// `zone` as the plan has it.
+    /// `zone` is the time zone from the plan.
     pub fn of(zone: Option<&str>) -> Result<Wall> {
         let zone = zone.map(Zone::parse).transpose().map_err(Error::invalid)?;
         Ok(Wall(zone.filter(|zone| !zone.is_utc()).map(WallClock::new)))
     }
 
-    /// The rows' times are instants, and windows follow a zone's clocks.
+    /// Whether the rows' times are instants, and windows are aligned to a zone's local time.
     pub fn is_local(&self) -> bool {
         self.0.is_some()
     }
 
-    /// What windows take a row's time for.
+    /// Converts a row's time to the windows' time scale.
     #[inline]
     pub fn of_row(&mut self, time: i64) -> i64 {
         match &mut self.0 {
@@ -31,12 +31,12 @@ impl Wall {
         }
     }
 
-    /// The end of what has passed in every window when event time is at `watermark`.
+    /// Converts a watermark to the windows' time scale: the latest local time that will not recur.
     pub fn passed(&self, watermark: i64) -> i64 {
         self.0.as_ref().map_or(watermark, |clock| clock.zone.passed_ms(watermark))
     }
 
-    /// When the clocks show this.
+    /// Converts a local time back to an instant.
     pub fn instant(&self, time: i64) -> i64 {
         self.0.as_ref().map_or(time, |clock| clock.zone.instant_ms(time))
     }

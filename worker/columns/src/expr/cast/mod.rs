@@ -1,5 +1,6 @@
-//! CAST and TRY_CAST within the closed set. A value that does not fit fails a CAST with the value and the type named
-//! and becomes NULL under TRY_CAST. Texts are trimmed before they are parsed; nested types are cast item by item.
+//! CAST and TRY_CAST between the supported types. A value that cannot be converted fails a CAST with an error naming
+//! the value and type, and becomes NULL under TRY_CAST. Strings are trimmed before parsing; nested types are cast item
+//! by item.
 
 mod number;
 pub(crate) mod text;
@@ -12,7 +13,7 @@ use arrow_buffer::NullBuffer;
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
-/// `$body` with the Arrow type of an integer type named `$T`; None for other types.
+/// Evaluates `$body` with `$T` bound to the Arrow type of an integer type. Returns `None` for other types.
 macro_rules! each_integer {
     ($ty:expr, $T:ident => $body:expr) => {
         match $ty {
@@ -38,7 +39,7 @@ macro_rules! each_integer {
 }
 use each_integer;
 
-/// Wraps a value that does not fit: an error for CAST, NULL for TRY_CAST.
+/// Handles a failed conversion (`None`): an error for CAST, NULL for TRY_CAST.
 fn misfit<T>(value: Option<T>, safe: bool, show: impl FnOnce() -> String, to: &DataType) -> Result<Option<T>, String> {
     match value {
         None if !safe => Err(format!("{} cannot be cast to {to}", show())),
@@ -46,7 +47,7 @@ fn misfit<T>(value: Option<T>, safe: bool, show: impl FnOnce() -> String, to: &D
     }
 }
 
-/// The same for a column: `f` says None of a value that does not fit, `show` is its text.
+/// Converts a column. `f` returns `None` for a value that cannot be converted, and `show` formats it for the error.
 fn convert<A: ArrowPrimitiveType, B: ArrowPrimitiveType>(
     array: &PrimitiveArray<A>,
     to: &DataType,
@@ -63,7 +64,7 @@ fn convert<A: ArrowPrimitiveType, B: ArrowPrimitiveType>(
     Ok(PrimitiveArray::new(values, NullBuffer::union(nulls.as_ref(), Some(&NullBuffer::new(!&refused)))))
 }
 
-/// The kernel of a cast; Err says that there is no such cast.
+/// Returns the kernel of a cast, or an error if there is no such cast.
 pub(crate) fn kernel(from: &DataType, to: &DataType, safe: bool) -> Result<Kernel, String> {
     use DataType as T;
     let none = || format!("there is no cast from {from} to {to}");
@@ -116,7 +117,7 @@ pub(crate) fn kernel(from: &DataType, to: &DataType, safe: bool) -> Result<Kerne
                 let mut map = shown_map(args[0].array().as_map())?;
                 let mut keys = cast(&key, map.keys())?;
                 if keys.null_count() > 0 {
-                    // A map that lost a key to TRY_CAST would be another map: it is NULL.
+                    // If TRY_CAST turned a key into NULL, the whole map becomes NULL.
                     let range = |row: usize| map.value_offsets()[row] as usize..map.value_offsets()[row + 1] as usize;
                     let whole = (0..map.len()).map(|row| range(row).all(|entry| keys.is_valid(entry)));
                     let nulls = NullBuffer::union(map.nulls(), Some(&whole.collect()));
@@ -141,7 +142,7 @@ fn shown_map(map: &MapArray) -> Result<MapArray, String> {
     Ok(shown.as_map().clone())
 }
 
-/// A list or map without the items that no row shows: those that a slice cut off, and those under a NULL.
+/// Compacts a list or map by removing unreferenced items: those outside a slice, and those under a NULL.
 fn shown(array: &ArrayRef, offsets: &[i32], items: usize) -> Result<ArrayRef, String> {
     if array.nulls().is_none() && offsets[0] == 0 && offsets[array.len()] as usize == items {
         return Ok(array.clone());

@@ -1,8 +1,8 @@
-//! Casts between numbers. Fractions are cut off on the way to integers and rounded half up on the way to a decimal's scale.
+//! Casts between numbers. Fractions are truncated for integer targets, and rounded half up for decimal targets.
 //!
-//! A number that does not fit never ends a job. A decimal without a place in its type is NULL. CAST to an integer does what
-//! Flink's Java does: the lowest bits of an integer or decimal stay, and a float becomes the nearest INT or BIGINT. TRY_CAST
-//! gives NULL for these. Whole columns at a time: a second look is taken only where a value does not fit.
+//! Overflow never fails a job. A value that overflows a decimal type becomes NULL. CAST to an integer follows Java, as
+//! in Flink: an integer or decimal keeps its lowest bits, and a float saturates to INT or BIGINT. TRY_CAST gives NULL
+//! in these cases. Whole columns are converted at once, with a second pass only if a value overflows.
 
 use super::{convert, each_integer};
 use crate::expr::compare::pack;
@@ -21,14 +21,14 @@ fn narrow<A, B: TryFrom<A>>(value: A) -> Option<B> {
     B::try_from(value).ok()
 }
 
-/// The float without its fraction, if an i64 holds it.
+/// Truncates a float, if the result fits in an i64.
 fn truncate(value: f64) -> Option<i64> {
     // 2^63 itself is out of range, -2^63 is in.
     (-9_223_372_036_854_775_808.0..9_223_372_036_854_775_808.0).contains(&value).then_some(value as i64)
 }
 
 fn decimal_to_float(value: i128, scale: i8) -> f64 {
-    // Exact while both parts are exact; the text way is right for the rest.
+    // Division is exact while both operands are exactly representable. Otherwise, convert via a string.
     if value.unsigned_abs() < 1 << 53 && (0..=22).contains(&scale) {
         return value as f64 / POWERS[scale as usize] as f64;
     }
@@ -46,7 +46,7 @@ fn whole_of_decimal(value: i128, scale: i8) -> i128 {
     if scale >= 0 { value / power } else { value.wrapping_mul(power) }
 }
 
-/// An integer type as the target of a CAST, whose values never fail to fit.
+/// An integer target type of a CAST, which wraps or saturates instead of failing.
 trait Cut: ArrowPrimitiveType {
     fn of_bits(value: i64) -> Self::Native;
 
@@ -67,7 +67,7 @@ macro_rules! cut {
     )*};
 }
 
-// Java goes from floats to the small integers by way of INT.
+// Java converts floats to the small integer types via INT.
 cut! {
     Int8Type, i8, i32;
     Int16Type, i16, i32;
@@ -75,7 +75,7 @@ cut! {
     Int64Type, i64, i64;
 }
 
-/// A cast that every value survives.
+/// A cast that succeeds for every value.
 fn total<A: ArrowPrimitiveType, B: ArrowPrimitiveType>(
     to: DataType,
     f: impl Fn(A::Native) -> B::Native + Send + Sync + 'static,
@@ -83,7 +83,7 @@ fn total<A: ArrowPrimitiveType, B: ArrowPrimitiveType>(
     Box::new(move |args, _| Ok(typed(args[0].primitive::<A>().unary::<_, B>(&f), &to)))
 }
 
-/// A cast after which a value that does not fit is NULL.
+/// A cast that turns values that do not fit into NULL.
 fn partial<A: ArrowPrimitiveType, B: ArrowPrimitiveType>(
     to: DataType,
     f: impl Fn(A::Native) -> Option<B::Native> + Send + Sync + 'static,
@@ -91,7 +91,7 @@ fn partial<A: ArrowPrimitiveType, B: ArrowPrimitiveType>(
     Box::new(move |args, _| Ok(typed(convert::<A, B>(args[0].primitive(), &to, true, &f, |_| String::new())?, &to)))
 }
 
-/// To a decimal. NaN and the infinities are no numbers that do not fit: they fail a CAST.
+/// Casts floats to a decimal. Unlike an overflow, NaN and the infinities fail a CAST.
 fn float_to_decimal<A: ArrowPrimitiveType<Native: ryu::Float + Into<f64>>>(to: DataType, safe: bool) -> Option<Kernel> {
     let DataType::Decimal { precision, scale } = to else { return None };
     Some(Box::new(move |args, _| {
@@ -108,7 +108,7 @@ fn float_to_decimal<A: ArrowPrimitiveType<Native: ryu::Float + Into<f64>>>(to: D
     }))
 }
 
-/// Any integer with all its bits.
+/// Widens any integer to i64.
 fn widen<T: Into<i64>>(value: T) -> i64 {
     value.into()
 }
@@ -166,7 +166,7 @@ pub(super) fn kernel(from: &DataType, to: &DataType, safe: bool) -> Option<Kerne
     })
 }
 
-/// Not zero is true.
+/// Casts numbers to BOOLEAN: non-zero is true.
 pub(super) fn to_boolean(from: &DataType) -> Option<Kernel> {
     fn bits<T: ArrowPrimitiveType>(array: &PrimitiveArray<T>) -> ArrayRef {
         let zero = T::Native::default();
@@ -180,7 +180,7 @@ pub(super) fn to_boolean(from: &DataType) -> Option<Kernel> {
     })
 }
 
-/// Ones and zeros.
+/// Casts booleans to the numbers 1 and 0.
 pub(super) fn of_boolean(to: &DataType, safe: bool) -> Option<Kernel> {
     let number = if *to == DataType::Int8 { None } else { Some(kernel(&DataType::Int8, to, safe)?) };
     Some(Box::new(move |args, rows| {

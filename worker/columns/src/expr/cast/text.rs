@@ -1,5 +1,5 @@
-//! Casts to and from texts. Numbers print as Java prints them, timestamps as `yyyy-MM-dd HH:mm:ss.SSS` with the digits
-//! of their unit; parsing takes what `time::civil` takes and numbers in the usual notations.
+//! Casts to and from strings. Numbers are formatted as in Java, and timestamps as `yyyy-MM-dd HH:mm:ss.SSS` with the
+//! digits of their unit. Parsing accepts the formats of `time::civil`, and numbers in the usual notations.
 
 use super::misfit;
 use super::time::whole_second;
@@ -14,10 +14,10 @@ use arrow_buffer::IntervalMonthDayNano;
 use ef_proto::schema::{DataType, Unit};
 use std::sync::Arc;
 
-/// Appends the text of a row that is not NULL.
+/// A function that appends the string form of a non-NULL value.
 pub(crate) type Write = fn(&ArrayRef, usize, &DataType, &mut Vec<u8>);
 
-/// Java's text of a double: plain from 0.001 to 10 million, `1.0E10` beyond, always with a fraction.
+/// Formats a double as Java does: plain from 0.001 to 10 million, otherwise like `1.0E10`, always with a fraction.
 pub(crate) fn write_float(out: &mut Vec<u8>, value: f64, single: bool) {
     if value.is_nan() {
         return out.extend_from_slice(b"NaN");
@@ -31,7 +31,7 @@ pub(crate) fn write_float(out: &mut Vec<u8>, value: f64, single: bool) {
     let magnitude = value.abs();
     let mut buffer = ryu::Buffer::new();
     let text = if single { buffer.format_finite(magnitude as f32) } else { buffer.format_finite(magnitude) };
-    // ryu's `digits[.digits][e-exponent]` to the significant digits and the place of the point.
+    // Split ryu's `digits[.digits][e-exponent]` into significant digits and the position of the decimal point.
     let (mantissa, exponent) = text.split_once('e').unwrap_or((text, "0"));
     let exponent: i32 = exponent.parse().unwrap_or(0);
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
@@ -70,7 +70,7 @@ fn put(out: &mut Vec<u8>, value: impl itoa::Integer) {
     out.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
 }
 
-/// How values of `ty` print.
+/// Returns the function that formats values of `ty`.
 pub(crate) fn writer(ty: &DataType) -> Option<Write> {
     use DataType as T;
     Some(match ty {
@@ -129,7 +129,7 @@ pub(crate) fn writer(ty: &DataType) -> Option<Write> {
     })
 }
 
-/// `+1-02` for a year and two months, `-0 00:01:30.000` for what has no months.
+/// Formats an interval: `+1-02` for a year and two months, `-0 00:01:30.000` for a day-time interval.
 fn write_interval(out: &mut Vec<u8>, interval: IntervalMonthDayNano) {
     let months = i64::from(interval.months);
     let millis = i64::from(interval.days) * MILLIS_PER_DAY + interval.nanoseconds / 1_000_000;
@@ -174,7 +174,7 @@ pub(crate) fn parse_boolean(text: &str) -> Option<bool> {
     }
 }
 
-/// A fraction is cut off, as Flink does.
+/// Parses an integer, truncating a fraction as Flink does.
 fn parse_integer<T: std::str::FromStr>(text: &str) -> Option<T> {
     match text.split_once('.') {
         Some((whole, fraction)) if fraction.bytes().all(|b| b.is_ascii_digit()) => match whole {
@@ -186,7 +186,7 @@ fn parse_integer<T: std::str::FromStr>(text: &str) -> Option<T> {
 }
 
 fn parse_float<T: fast_float2::FastFloat>(text: &str) -> Option<T> {
-    // Java lets a type's letter pass behind the digits.
+    // Java accepts a type suffix after the digits.
     let text = match text.strip_suffix(['d', 'D', 'f', 'F']) {
         Some(number) if number.ends_with(|c: char| c.is_ascii_digit() || c == '.') => number,
         _ => text,
@@ -199,8 +199,8 @@ fn parse_float<T: fast_float2::FastFloat>(text: &str) -> Option<T> {
     }
 }
 
-/// `2026-03-14`, `2026-3` and `2026`, which are the first of a month and of a year. What follows a blank is left out; behind a
-/// `T` it must be a time.
+/// Parses `2026-03-14`, or `2026-3` and `2026` as the first day of the month or year. Anything after a space is
+/// ignored; after a `T` there must be a valid time.
 pub(crate) fn parse_date(text: &str) -> Option<i32> {
     let text = text.trim();
     let date = match text.split_once(' ') {
@@ -281,7 +281,7 @@ pub(super) fn parse(to: &DataType, safe: bool) -> Option<Kernel> {
     }))
 }
 
-/// The cast of texts to numbers of type `to`.
+/// The kernel that casts strings to numbers of type `to`.
 fn numbers<N: ArrowPrimitiveType>(
     to: DataType,
     safe: bool,

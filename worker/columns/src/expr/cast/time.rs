@@ -1,5 +1,5 @@
-//! Casts between dates, times and timestamps. Wall-clock timestamps and instants meet in UTC; finer digits are cut, those of
-//! a TIME, which is Flink's TIME(0), behind the second.
+//! Casts between dates, times and timestamps. Wall-clock timestamps and instants are converted in UTC. Excess precision
+//! is truncated; for TIME, which is Flink's TIME(0), to whole seconds.
 
 use super::convert;
 use crate::expr::value::{Kernel, of_ticks, ticks};
@@ -12,7 +12,7 @@ fn rescale(ticks: i64, from: Unit, to: Unit) -> Option<i64> {
     if b >= a { ticks.checked_mul(b / a) } else { Some(ticks.div_euclid(a / b)) }
 }
 
-/// The beginning of the second that these milliseconds of a day are in.
+/// Truncates milliseconds of a day to a whole second.
 pub(super) const fn whole_second(millis: i64) -> i64 {
     millis - millis % 1000
 }
@@ -38,7 +38,7 @@ pub(super) fn kernel(from: &DataType, to: &DataType, safe: bool) -> Option<Kerne
             let per_day = civil::ticks_per_day(*b);
             Some(stepwise(from, to, safe, move |v| v.checked_mul(per_day)))
         }
-        // A time is on the first day.
+        // A TIME becomes a timestamp on 1970-01-01.
         (T::Time, T::Timestamp(b) | T::TimestampLtz(b)) => {
             let b = *b;
             Some(stepwise(from, to, safe, move |v| rescale(v, Unit::Milli, b)))

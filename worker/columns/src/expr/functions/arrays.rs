@@ -1,7 +1,7 @@
-//! Functions of arrays, by Flink's rules. NULL is an item like any other here, and equal to itself.
+//! Array functions, by Flink's rules. Here NULL is an ordinary item, and equal to itself.
 //!
-//! Their results consist of items that are there already. So a function only says for each row which items of which arguments it
-//! wants, and these are copied column by column.
+//! Results consist of existing items, so each function only selects items of its arguments for each row, and these are
+//! copied column by column.
 
 use crate::expr::value::{Kernel, Longs, Value, build, build_texts, write_joined};
 use arrow_array::cast::AsArray;
@@ -16,14 +16,14 @@ use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// An item: of which argument, and where it lies in the column of that argument's items.
+/// A selected item: the argument's index, and the item's position in that argument's item column.
 type Pick = (usize, usize);
 
-/// Picks what the result of a row consists of. None: it is NULL.
+/// Selects the items of a row's result. `None`: the result is NULL.
 type Choose = fn(&Items, usize, &mut Vec<Pick>) -> Option<()>;
 
 pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Result<Kernel, String> {
-    let DataType::Array(item) = &types[0] else { return Err(format!("{} is no array", types[0])) };
+    let DataType::Array(item) = &types[0] else { return Err(format!("{} is not an array", types[0])) };
     let form = Form { function, types: types.to_vec(), item: (**item).clone() };
     if form.compares() {
         form.converter()?;
@@ -90,7 +90,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
             }));
         }
         Builtin::ArrayJoin => return Ok(Box::new(join)),
-        other => return Err(format!("{} is no function of arrays", other.name())),
+        other => return Err(format!("{} is not an array function", other.name())),
     };
     let field = match ty.to_arrow() {
         arrow_schema::DataType::List(field)
@@ -130,7 +130,7 @@ impl Form {
         )
     }
 
-    /// Arguments behind the first are numbers or flags, and no items.
+    /// Whether the arguments after the first are numbers or flags rather than items.
     fn has_options(&self) -> bool {
         matches!(self.function, Builtin::ArraySlice | Builtin::ArraySort)
     }
@@ -144,9 +144,9 @@ impl Form {
 /// The items of one argument.
 struct Side {
     column: ArrayRef,
-    /// Which of them are of which row. None: the argument is no array, but an item for each row.
+    /// The list that assigns the items to rows. `None`: the argument is not an array, but one item per row.
     list: Option<ListArray>,
-    /// None: the function does not compare.
+    /// Comparable keys of the items. `None` if the function does not compare them.
     keys: Option<Rows>,
 }
 
@@ -156,7 +156,7 @@ struct Items {
     options: Vec<Vec<Option<i64>>>,
 }
 
-/// Items that lie one behind the other.
+/// A contiguous range of one argument's items.
 struct Part {
     argument: usize,
     places: Range<usize>,
@@ -214,14 +214,14 @@ impl Items {
     }
 
     fn key(&self, (argument, at): Pick) -> Row<'_> {
-        self.sides[argument].keys.as_ref().expect("made for each function that compares").row(at)
+        self.sides[argument].keys.as_ref().expect("keys are built for each function that compares").row(at)
     }
 
     fn is_null(&self, (argument, at): Pick) -> bool {
         self.sides[argument].column.is_null(at)
     }
 
-    /// An array for each row.
+    /// Builds a result with one array per row.
     fn lists(&self, field: &FieldRef, rows: usize, choose: Choose) -> Result<ArrayRef, String> {
         let (mut picks, mut lengths, mut valid) = (Vec::new(), Vec::with_capacity(rows), Vec::with_capacity(rows));
         for row in 0..rows {
@@ -240,7 +240,7 @@ impl Items {
         list.map(|list| Arc::new(list) as ArrayRef).map_err(|e| e.to_string())
     }
 
-    /// An item for each row.
+    /// Builds a result with one item per row.
     fn singles(&self, rows: usize, choose: Choose) -> Result<ArrayRef, String> {
         let (mut picks, mut chosen) = (Vec::with_capacity(rows), Vec::new());
         for row in 0..rows {
@@ -249,7 +249,7 @@ impl Items {
             if is_there && chosen.len() > 1 {
                 return Err(format!("ELEMENT takes an array of one item, found {}", chosen.len()));
             }
-            // Behind all arguments lies one NULL.
+            // The index after the last argument refers to a single NULL.
             picks.push(chosen.first().copied().filter(|_| is_there).unwrap_or((self.sides.len(), 0)));
         }
         self.copy(&picks)
@@ -265,7 +265,7 @@ impl Items {
     }
 }
 
-/// Positions from 1; 0 is 1 too, and negative ones count from the end.
+/// ARRAY_SLICE. Positions start at 1; 0 also means 1, and negative ones count from the end.
 fn slice(items: &Items, row: usize, out: &mut Vec<Pick>) -> Option<()> {
     let all = items.of(0, row)?;
     let length = all.places.len() as i64;
@@ -282,7 +282,7 @@ fn slice(items: &Items, row: usize, out: &mut Vec<Pick>) -> Option<()> {
     Some(())
 }
 
-/// Upwards and NULL first, unless the options say otherwise; downwards NULL comes last.
+/// ARRAY_SORT. By default ascending with NULLs first; if descending, NULLs default to last.
 fn sort(items: &Items, row: usize, out: &mut Vec<Pick>) -> Option<()> {
     let option = |at: usize, default: bool| items.options.get(at).map_or(Some(default), |all| Some(all[row]? != 0));
     let ascending = option(0, true)?;
@@ -298,7 +298,7 @@ fn sort(items: &Items, row: usize, out: &mut Vec<Pick>) -> Option<()> {
     Some(())
 }
 
-/// From 1; 0 where the value is not.
+/// ARRAY_POSITION. Positions start at 1; 0 if the value is not found.
 fn position(items: &Items, row: usize) -> Option<i32> {
     if items.is_null((1, row)) {
         return None;
@@ -307,7 +307,7 @@ fn position(items: &Items, row: usize) -> Option<i32> {
     Some(found.map_or(0, |at| at as i32 + 1))
 }
 
-/// Texts one behind the other; NULL is left out unless there is a text for it.
+/// ARRAY_JOIN. Concatenates the strings, skipping NULLs unless a replacement is given.
 fn join(args: &[Value], rows: usize) -> Result<ArrayRef, String> {
     let array = args[0].to_array(rows);
     let (list, delimiters) = (array.as_list::<i32>(), args[1].texts());

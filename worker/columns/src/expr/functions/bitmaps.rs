@@ -1,6 +1,6 @@
-//! Sets of 32-bit numbers as compressed bitmaps, and the scalar BITMAP functions. A bitmap is a value of BYTES in the
-//! portable format of Roaring bitmaps, which Flink and other systems read. Equal sets have equal bytes. Its numbers are INT,
-//! and stand in it without their signs: -1 is the greatest.
+//! Sets of 32-bit numbers as compressed bitmaps, and the scalar BITMAP functions. A bitmap is a BYTES value in the
+//! portable Roaring format, which Flink and other systems read. Equal sets have equal bytes. Its numbers are INTs
+//! stored as unsigned, so -1 is the greatest.
 
 use crate::expr::value::{Kernel, Longs, Value, build, build_texts};
 use arrow_array::builder::{Int32Builder, ListBuilder};
@@ -12,11 +12,11 @@ use ef_proto::schema::DataType;
 use roaring::RoaringBitmap;
 use std::sync::Arc;
 
-/// Err: the bytes are no bitmap.
+/// Deserializes a bitmap. Fails if the bytes are not a valid one.
 pub fn read(bytes: &[u8]) -> Result<RoaringBitmap, String> {
     RoaringBitmap::deserialize_from(bytes).map_err(|error| {
         let start: String = bytes.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
-        format!("{} bytes (x'{start}'…) are no bitmap: {error}; expected is what BITMAP_TO_BYTES writes", bytes.len())
+        format!("{} bytes (x'{start}'…) are not a bitmap: {error}; expected what BITMAP_TO_BYTES writes", bytes.len())
     })
 }
 
@@ -30,7 +30,7 @@ pub fn write(mut bitmap: RoaringBitmap) -> Vec<u8> {
 pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, String> {
     Ok(match function {
         Builtin::BitmapBuild => {
-            let DataType::Array(item) = types[0].clone() else { return Err(format!("{} is no array", types[0])) };
+            let DataType::Array(item) = types[0].clone() else { return Err(format!("{} is not an array", types[0])) };
             Box::new(move |args, rows| {
                 let column = args[0].to_array(rows);
                 let lists = column.as_list::<i32>();
@@ -81,7 +81,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
                 Ok(true)
             })
         }),
-        other => return Err(format!("{} is no function of bitmaps", other.name())),
+        other => return Err(format!("{} is not a bitmap function", other.name())),
     })
 }
 

@@ -1,4 +1,4 @@
-//! Bits of whole numbers, and numbers in the bytes of frames and in registers. Input that a device may have garbled gives NULL.
+//! Bit functions on integers, and decoding of numbers from binary frames and registers. Malformed device input gives NULL.
 
 use super::Literals;
 use super::codec::from_base64;
@@ -47,11 +47,11 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &Literals)
             32 => Some(f32::from_bits(word as u32).into()),
             _ => Some(f64::from_bits(word)),
         })?,
-        other => return Err(format!("{} is no function of bits", other.name())),
+        other => return Err(format!("{} is not a bit function", other.name())),
     })
 }
 
-/// A function of one argument gets it twice.
+/// The kernel of a function of two integers. A unary function receives its argument twice.
 fn of_integers(types: Vec<DataType>, rule: fn(i64, i64) -> Option<i64>) -> Kernel {
     Box::new(move |args, rows| {
         let last = types.len() - 1;
@@ -67,7 +67,7 @@ fn bytes_of(decode: fn(&str) -> Option<Vec<u8>>) -> Kernel {
     })
 }
 
-/// Bytes as logs print them: `0x0A1B`, `0a 1b`, `0A:1B`, `0x0a, 0x1b`.
+/// Parses hexadecimal bytes as logs print them: `0x0A1B`, `0a 1b`, `0A:1B`, `0x0a, 0x1b`.
 fn from_hex(text: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(text.len() / 2);
     for group in text.split(|c: char| c.is_whitespace() || matches!(c, ':' | '-' | ',')) {
@@ -80,7 +80,7 @@ fn from_hex(text: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// The digits of an unsigned number of 64 bits in another base.
+/// Converts the digits of an unsigned 64-bit number to another base.
 fn converted(digits: &str, from: i64, to: i64) -> Option<Vec<u8>> {
     let base = |base: i64| (2..=36).contains(&base).then_some(base as u32);
     let (mut number, to) = (u64::from_str_radix(digits.trim(), base(from)?).ok()?, base(to)?);
@@ -92,7 +92,7 @@ fn converted(digits: &str, from: i64, to: i64) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// How the bits of a number lie in the bytes.
+/// The bit and byte order of a number in a frame.
 #[derive(Clone, Copy)]
 enum Order {
     /// Bit 0 is the highest bit of the first byte, and the number begins with its highest bit.
@@ -120,7 +120,7 @@ impl Order {
         })
     }
 
-    /// None: the field is not inside the bytes.
+    /// Extracts a bit field. Returns `None` if it is out of bounds.
     fn field(self, bytes: &[u8], offset: usize, bits: usize) -> Option<u64> {
         let offset = if let Order::Motorola = self { offset ^ 7 } else { offset };
         let inside = bytes.get(offset / 8..offset.checked_add(bits)?.div_ceil(8))?;
@@ -137,7 +137,7 @@ impl Order {
     }
 }
 
-/// The width of a field, if a number of this type and order can have it.
+/// Checks that a field's width is valid for this type and bit order.
 fn width(bits: i64, order: Order, ty: &DataType) -> Result<usize, String> {
     let (fits, expected) = match (ty, order) {
         (DataType::Float64, _) => (matches!(bits, 16 | 32 | 64), "16, 32 or 64"),
@@ -147,7 +147,7 @@ fn width(bits: i64, order: Order, ty: &DataType) -> Result<usize, String> {
     fits.then_some(bits as usize).ok_or_else(|| format!("the number has {bits} bits, expected {expected}"))
 }
 
-/// `number`: the value of a field with so many bits.
+/// The kernel of a READ function. `number` converts a field's raw bits and width to its value.
 fn read<T: ArrowPrimitiveType>(
     types: Vec<DataType>,
     literals: &Literals,
@@ -157,7 +157,7 @@ fn read<T: ArrowPrimitiveType>(
     let order = match literals.text(3) {
         Some(name) => Order::of(name)?,
         None if types.len() == 3 => Order::Big,
-        None => return Err("the order is computed, expected a text in single quotes".into()),
+        None => return Err("the order is computed, expected a string literal in single quotes".into()),
     };
     literals.int(2).map(|bits| width(bits, order, &ty)).transpose()?;
     Ok(Box::new(move |args, rows| {
@@ -176,7 +176,7 @@ fn read<T: ArrowPrimitiveType>(
     }))
 }
 
-/// Two bytes for each register, the high one first. None: a register is NULL, or has more than 16 bits.
+/// Converts registers to two big-endian bytes each. Returns `None` if a register is NULL or exceeds 16 bits.
 fn registers<'a>(arrays: &Value, row: usize, bytes: &'a mut Vec<u8>) -> Option<&'a [u8]> {
     let registers = arrays.cells::<ListArray>().get(row).filter(|registers| registers.null_count() == 0)?;
     bytes.clear();
@@ -186,7 +186,7 @@ fn registers<'a>(arrays: &Value, row: usize, bytes: &'a mut Vec<u8>) -> Option<&
     Some(bytes)
 }
 
-/// IEEE 754 binary16.
+/// Decodes an IEEE 754 binary16 value.
 fn half(word: u64) -> f64 {
     let fraction = (word & 0x3ff) as f64 / 1024.0;
     let magnitude = match word >> 10 & 0x1f {
@@ -210,7 +210,7 @@ mod tests {
         for _ in 0..20_000 {
             let bytes: Vec<u8> = (0..rng.random_range(0..12)).map(|_| rng.random()).collect();
             let (offset, bits) = (rng.random_range(0..90), rng.random_range(1..=64));
-            // Bits are numbered from the lowest of each byte; a walk begins with the number's highest bit.
+            // Bits are numbered from the lowest bit of each byte; the traversal starts at the number's highest bit.
             let number = |walk: &mut dyn Iterator<Item = usize>| {
                 walk.map(|at| Some(bytes.get(at / 8)? >> (at % 8) & 1))
                     .try_fold(0, |n, bit| Some(n << 1 | u64::from(bit?)))

@@ -1,4 +1,4 @@
-//! Texts and bytes in other forms: base 64, hexadecimal digits, SHA-1, Java's charsets, IPv4 addresses.
+//! Encodings of strings and bytes: base64, hexadecimal, SHA-1, Java's charsets, IPv4 addresses.
 
 use crate::expr::value::{Kernel, Value, build, build_texts, integer_texts, map_texts};
 use arrow_array::BinaryArray;
@@ -65,17 +65,17 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
                 Ok(true)
             })
         }),
-        other => return Err(format!("{} is no code", other.name())),
+        other => return Err(format!("{} is not an encoding function", other.name())),
     })
 }
 
-/// Appends two digits for each byte. False: there are no bytes.
+/// Appends two hexadecimal digits per byte. Returns false for NULL.
 fn hex(bytes: Option<&[u8]>, out: &mut Vec<u8>) -> bool {
     bytes.into_iter().flatten().for_each(|byte| out.extend_from_slice(format!("{byte:02X}").as_bytes()));
     bytes.is_some()
 }
 
-/// Two digits a byte; the first of an odd number of digits counts as a byte of zero.
+/// Decodes two digits per byte. With an odd number of digits, the first becomes a zero byte.
 fn unhex(text: &str) -> Option<Vec<u8>> {
     let digits: Vec<u8> = text.chars().map(|c| c.to_digit(16).map(|digit| digit as u8)).collect::<Option<_>>()?;
     let (odd, pairs) = digits.split_at(digits.len() % 2);
@@ -83,7 +83,7 @@ fn unhex(text: &str) -> Option<Vec<u8>> {
     Some(odd.iter().map(|_| 0).chain(pairs).collect())
 }
 
-/// An IPv4 address as MySQL reads it: the last number belongs at the end, and what is missing before it is 0.
+/// Parses an IPv4 address as MySQL does: the last number is the last octet, and missing octets before it are 0.
 fn address(text: &str) -> Option<i64> {
     let parts: Vec<&str> = text.split('.').collect();
     let is_number = |part: &&str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
@@ -93,7 +93,7 @@ fn address(text: &str) -> Option<i64> {
     Some(first.iter().zip([24, 16, 8]).map(|(number, by)| number << by).sum::<i64>() | last)
 }
 
-/// Java's decoder: padding may be left out, and bits that are left over say nothing.
+/// Decodes base64 as Java does: padding is optional, and trailing bits are ignored.
 pub(super) fn from_base64(text: &str) -> Option<Vec<u8>> {
     const JAVA: GeneralPurpose = GeneralPurpose::new(&STANDARD, NO_PAD.with_decode_allow_trailing_bits(true));
     let digits = text.trim_end_matches('=');
@@ -101,7 +101,7 @@ pub(super) fn from_base64(text: &str) -> Option<Vec<u8>> {
     if padded && !text.len().is_multiple_of(4) { None } else { JAVA.decode(digits).ok() }
 }
 
-/// FIPS 180-4. Not for secrets: MD5 and this one are here because queries use them as fingerprints.
+/// SHA-1 (FIPS 180-4). Not for security: like MD5, it exists because queries use it for fingerprints.
 fn sha1(bytes: &[u8]) -> [u8; 20] {
     let mut state = [0x6745_2301u32, 0xefcd_ab89, 0x98ba_dcfe, 0x1032_5476, 0xc3d2_e1f0];
     let mut message = bytes.to_vec();
@@ -139,7 +139,7 @@ fn sha1(bytes: &[u8]) -> [u8; 20] {
     digest
 }
 
-/// The charsets that every Java has.
+/// The charsets that every Java platform supports.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Charset {
     Ascii,
@@ -181,7 +181,7 @@ fn encode(text: &str, charset: Charset) -> Vec<u8> {
     }
 }
 
-/// Bytes that mean nothing in the charset become U+FFFD.
+/// Bytes that are invalid in the charset become U+FFFD.
 fn decode(bytes: &[u8], charset: Charset) -> String {
     let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes.chunks(2).map(|b| if b.len() == 2 { unit([b[0], b[1]]) } else { 0xfffd }).collect();

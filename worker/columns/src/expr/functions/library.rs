@@ -1,5 +1,5 @@
-//! DataFusion's scalar functions by name. Arguments are cast once per batch to what the function's signature wants,
-//! constants are handed over as constants, and the result is cast into the closed set.
+//! DataFusion's scalar functions by name. Arguments are cast once per batch to the types of the function's signature,
+//! constants are passed as scalars, and the result is cast to a supported type.
 
 use super::Compiled;
 use crate::error::{Error, Result};
@@ -27,7 +27,7 @@ static FUNCTIONS: LazyLock<HashMap<String, Arc<ScalarUDF>>> = LazyLock::new(|| {
     by_name
 });
 
-/// The call of a library function whose result the tree says is `ty`.
+/// Compiles a call of a DataFusion function whose planned result type is `ty`.
 pub(super) fn compile(
     name: &str,
     args: &[Expr],

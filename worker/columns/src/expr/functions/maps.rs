@@ -1,5 +1,5 @@
-//! Functions that make maps and take them apart. In MAP_FROM_ARRAYS and MAP_UNION the last one of equal keys gives the value,
-//! where the first one stands; `MAP[…]` refuses equal keys.
+//! Functions that build and decompose maps. In MAP_FROM_ARRAYS and MAP_UNION a duplicate key keeps its first position
+//! and its last value; `MAP[…]` rejects duplicates.
 
 use crate::expr::cast;
 use crate::expr::value::{Kernel, Value, row_of};
@@ -14,16 +14,16 @@ use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The entries of one argument: keys and values in columns of equal length, and where those of each row lie.
+/// The entries of one argument: key and value columns of equal length, and each row's range in them.
 struct Side {
     keys: ArrayRef,
     values: ArrayRef,
-    /// None: the argument is NULL.
+    /// Each row's range of entries. `None`: the argument is NULL in that row.
     places: Vec<Option<Range<usize>>>,
 }
 
 pub(super) fn kernel(function: Builtin, ty: &DataType) -> Result<Kernel, String> {
-    let DataType::Map(key, _) = ty else { return Err(format!("{ty} is no map")) };
+    let DataType::Map(key, _) = ty else { return Err(format!("{ty} is not a map")) };
     let converter = || RowConverter::new(vec![SortField::new(key.to_arrow())]);
     converter().map_err(|_| format!("values of type {key} cannot be keys"))?;
     let (ty, key) = (ty.clone(), key.to_arrow());
@@ -43,7 +43,7 @@ pub(super) fn kernel(function: Builtin, ty: &DataType) -> Result<Kernel, String>
 /// `MAP[…]`, from an array of its keys and one of its values.
 pub(super) fn literal(ty: DataType) -> Kernel {
     Box::new(move |args, rows| {
-        let DataType::Map(key, _) = &ty else { return Err(format!("{ty} is no map")) };
+        let DataType::Map(key, _) = &ty else { return Err(format!("{ty} is not a map")) };
         let Side { keys, values, places } = of_arrays(&args[0].to_array(rows), &args[1].to_array(rows), rows)?;
         if keys.logical_null_count() > 0 {
             return Err("map key cannot be null".into());
@@ -64,11 +64,11 @@ pub(super) fn literal(ty: DataType) -> Kernel {
     })
 }
 
-/// An array of type `ty` for each map. `items` makes an item of the given type of each entry of the column.
+/// Converts each map to an array of type `ty`. `items` converts the column's entries to items of the given type.
 pub(super) fn listed(ty: DataType, items: fn(&MapArray, &DataType) -> Result<ArrayRef, String>) -> Kernel {
     Box::new(move |args, _| {
         let (DataType::Array(item), Arrow::List(field)) = (&ty, ty.to_arrow()) else {
-            return Err(format!("{ty} is no array"));
+            return Err(format!("{ty} is not an array"));
         };
         let map = args[0].array().as_map();
         let list = ListArray::try_new(field, map.offsets().clone(), items(map, item)?, map.nulls().cloned());
@@ -114,7 +114,7 @@ fn of_arrays(keys: &ArrayRef, values: &ArrayRef, rows: usize) -> Result<Side, St
 }
 
 fn merged(sides: &[Side], keys: &[Rows], rows: usize, ty: &DataType) -> Result<ArrayRef, String> {
-    // An entry: of which argument, and where its key and its value lie.
+    // For each output entry, the (argument, position) of its key and of its value.
     let (mut from_key, mut from_value): (Vec<(usize, usize)>, Vec<(usize, usize)>) = (Vec::new(), Vec::new());
     let (mut lengths, mut valid) = (Vec::with_capacity(rows), Vec::with_capacity(rows));
     let mut seen = HashMap::new();
@@ -148,7 +148,7 @@ fn merged(sides: &[Side], keys: &[Rows], rows: usize, ty: &DataType) -> Result<A
     of_entries(ty, copied(|side| &side.keys, &from_key)?, copied(|side| &side.values, &from_value)?, lengths, valid)
 }
 
-/// A column of maps from its entries, and how many of them each row has.
+/// Builds a map column from its entries and each row's number of entries.
 pub(super) fn of_entries(
     ty: &DataType,
     keys: ArrayRef,
@@ -156,8 +156,8 @@ pub(super) fn of_entries(
     lengths: Vec<usize>,
     valid: Vec<bool>,
 ) -> Result<ArrayRef, String> {
-    let Arrow::Map(entries, _) = ty.to_arrow() else { return Err(format!("{ty} is no map")) };
-    let Arrow::Struct(fields) = entries.data_type().clone() else { return Err(format!("{ty} is no map")) };
+    let Arrow::Map(entries, _) = ty.to_arrow() else { return Err(format!("{ty} is not a map")) };
+    let Arrow::Struct(fields) = entries.data_type().clone() else { return Err(format!("{ty} is not a map")) };
     let pairs = StructArray::try_new(fields, vec![keys, values], None).map_err(|e| e.to_string())?;
     let map =
         MapArray::try_new(entries, OffsetBuffer::from_lengths(lengths), pairs, Some(NullBuffer::from(valid)), false);

@@ -1,5 +1,5 @@
-//! Numeric functions on the core's types. ROUND is half up and TRUNCATE cuts on the decimal text of a float, as
-//! Flink's are. A decimal result has the scale that the tree says; one that its type cannot hold is NULL.
+//! Numeric functions on the core's types. As in Flink, ROUND (half up) and TRUNCATE work on the decimal representation
+//! of a float. A decimal result has the planned scale, and is NULL if it overflows its type.
 
 use crate::expr::arithmetic::map;
 use crate::expr::cast;
@@ -49,7 +49,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
             }
             DataType::Float64 => Box::new(move |args, _| Ok(map::<Float64Type>(&args[0], &ty, sign))),
             DataType::Decimal { precision, scale } => {
-                // One has no place in DECIMAL(2, 2).
+                // The result 1 overflows a type such as DECIMAL(2, 2), and becomes NULL.
                 let one = POWERS[scale.max(0) as usize];
                 Box::new(move |args, rows| {
                     let values = args[0].cells::<Decimal128Array>();
@@ -58,7 +58,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
                     })
                 })
             }
-            other => return Err(format!("{other} is no number")),
+            other => return Err(format!("{other} is not a number")),
         }),
         Builtin::Bin => Ok(integer_texts(types[0].clone(), |value| Some(format!("{value:b}")))),
         Builtin::Floor => whole(&types[0], ty, f64::floor, |v, unit| v.div_euclid(unit) * unit),
@@ -86,7 +86,7 @@ fn sign(value: f64) -> f64 {
     if value == 0.0 || value.is_nan() { value } else { value.signum() }
 }
 
-/// FLOOR and CEIL: a number keeps its type but for a decimal, which loses its fraction.
+/// FLOOR and CEIL. A number keeps its type, except that a decimal loses its fractional digits.
 fn whole(
     from: &DataType,
     ty: DataType,
@@ -113,12 +113,12 @@ fn whole(
     })
 }
 
-/// The unscaled value of a decimal's or of a text's digits at a scale.
+/// Converts an unscaled value from one scale to another, by rounding or truncating.
 type Rescale = fn(i128, i8, i8) -> Option<i128>;
 
-/// By the shortest decimal text: ROUND(1.005, 2) is 1.01 though the double is a little less.
+/// Rounds the shortest decimal representation: ROUND(1.005, 2) is 1.01, although the double is slightly less than 1.005.
 fn round_float(value: f64, digits: i64, rescale: Rescale) -> f64 {
-    // The digits behind the 17th are zeros, unless the number is small.
+    // A double has at most 17 significant digits, so it has none beyond this position.
     if !value.is_finite() || digits > 340 {
         return value;
     }
@@ -138,7 +138,7 @@ fn round_float(value: f64, digits: i64, rescale: Rescale) -> f64 {
     if digits >= scale {
         return value;
     }
-    // At most 17 digits and the zero of `1.0`: what is cut further up is nothing.
+    // `whole` has at most 17 digits plus the zero of `1.0`, so cutting more digits gives 0 anyway.
     let down = (scale - digits).min(38) as i8;
     let rounded = rescale(whole, down, 0).unwrap_or(0);
     let text = format!("{}{rounded}e{}", if value.is_sign_negative() { "-" } else { "" }, -digits);
@@ -196,7 +196,7 @@ fn rounded(types: &[DataType], ty: DataType, truncate: bool) -> Result<Kernel, S
                     }
                     let unit = 10i128.pow(-d as u32);
                     let half = if truncate { 0 } else { v.signum() as i128 * unit / 2 };
-                    // As a CAST does: a number that does not fit keeps its lowest bits.
+                    // As in a CAST, an overflowing number keeps its lowest bits.
                     Ok(Some(((v as i128 + half) / unit * unit) as i64))
                 })
             }

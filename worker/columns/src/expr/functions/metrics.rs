@@ -1,7 +1,7 @@
 //! Metrics of models, with scikit-learn's definitions.
 //!
-//! A metric is the mean of a loss (`ef_ml_loss`), or a function (`ef_ml_metric`) of how often each cell (`ef_ml_cell`) came.
-//! The aggregates between them merge and take rows back, so all metrics run in two phases and over changelogs.
+//! A metric is the mean of a loss (`ef_ml_loss`), or a function (`ef_ml_metric`) of the counts per cell (`ef_ml_cell`).
+//! The aggregates in between support merging and retraction, so all metrics run in two phases and over changelogs.
 
 use super::Literals;
 use crate::expr::cast;
@@ -15,26 +15,26 @@ use ef_proto::plan::Bins;
 use ef_proto::schema::DataType;
 use std::collections::BTreeMap;
 
-/// An empty bin counts as this share in the PSI, whose logarithm would be infinite.
+/// The share assumed for an empty bin in the PSI, whose logarithm would otherwise be infinite.
 const SHARE_MIN: f64 = 1e-4;
 
-/// How often each number came: the value of ML_COUNTS.
+/// The count of each number: the value of ML_COUNTS.
 pub type Counts = BTreeMap<i64, i64>;
 
-/// Pairs of number and count as i64 LE, ascending.
+/// Serializes the counts as ascending (number, count) pairs of little-endian i64.
 pub fn write(counts: &Counts) -> Vec<u8> {
     counts.iter().flat_map(|(number, count)| [*number, *count]).flat_map(i64::to_le_bytes).collect()
 }
 
 pub fn read(bytes: &[u8]) -> Result<Counts, String> {
     if !bytes.len().is_multiple_of(16) {
-        return Err(format!("{} bytes are no value of ML_COUNTS", bytes.len()));
+        return Err(format!("{} bytes are not a value of ML_COUNTS", bytes.len()));
     }
     let (words, _) = bytes.as_chunks();
     Ok(words.chunks(2).map(|pair| (i64::from_le_bytes(pair[0]), i64::from_le_bytes(pair[1]))).collect())
 }
 
-/// The population stability index of counts against the shares that were expected. None: there are no counts or no shares.
+/// The population stability index of the counts against the expected shares. `None` if either is empty.
 pub fn psi(counts: &[f64], shares: &[f64]) -> Option<f64> {
     let all: f64 = counts.iter().sum();
     let term = |(count, expected): (&f64, &f64)| {
@@ -44,7 +44,7 @@ pub fn psi(counts: &[f64], shares: &[f64]) -> Option<f64> {
     (all > 0.0 && !shares.is_empty()).then(|| counts.iter().zip(shares).map(term).sum())
 }
 
-/// Reads an argument as numbers. A text becomes a hash, which is all that comparing classes needs.
+/// Reads an argument as numbers. Strings are hashed, which is enough to compare classes.
 struct Numbers(Option<Kernel>);
 
 impl Numbers {
@@ -125,8 +125,8 @@ fn cell(metric: &str, (label, prediction): (f64, f64)) -> Result<i64, String> {
     Ok(i64::from(class(label)?) << 32 | i64::from(class(prediction)? as u32))
 }
 
-/// The bin of a score, growing with it. Probabilities of rare failures lie close to 0, so bins are even in the log odds near one
-/// half, and grow slowly from there. Probabilities take at most 3,000 bins.
+/// The bin of a score, monotonic in the score. Probabilities of rare failures are close to 0, so bins are uniform in
+/// log odds near 0.5, and widen slowly from there. Probabilities use at most 3,000 bins.
 fn bin(score: f64) -> i64 {
     const EDGE: f64 = 2048.0;
     let place = match score {
@@ -147,7 +147,7 @@ fn of_counts(metric: String, is_macro: bool) -> Kernel {
     })
 }
 
-/// None: one of the two classes is missing. Scores in one bin count as equal.
+/// The area under the ROC curve. `None` if a class is missing. Scores in the same bin count as ties.
 fn roc_auc(counts: &Counts) -> Option<f64> {
     let (mut negatives, mut positives, mut ordered) = (0.0, 0.0, 0.0);
     for (cell, count) in counts {

@@ -1,6 +1,6 @@
-//! Functions by name: the core's own (`ef_proto::function::Builtin`), one file a family, and those that the planner calls
-//! by DataFusion's names (`standard`). Any other name, which a plan of an older release may hold, is looked up in DataFusion's
-//! library, which is there when the worker is built with the feature `functions`.
+//! Compiles function calls by name: the built-in functions (`ef_proto::function::Builtin`), with one file per family,
+//! and those that the planner calls by DataFusion's names (`standard`). Any other name, which may occur in a plan of an
+//! older release, is looked up in DataFusion's library if the worker is built with the feature `functions`.
 
 mod arrays;
 pub mod bitmaps;
@@ -45,7 +45,7 @@ pub(crate) enum Compiled {
     Kernel { kernel: Kernel, args: Vec<Node>, pure: bool },
 }
 
-/// Constant arguments by position, for functions that prepare themselves with them.
+/// Access to a call's literal arguments by position, for functions that precompute with them.
 pub(crate) struct Literals<'a>(&'a [Expr]);
 
 impl Literals<'_> {
@@ -63,7 +63,7 @@ impl Literals<'_> {
         }
     }
 
-    /// Whether the argument is the call of a function whose results are JSON texts.
+    /// Whether the argument is a call of a function that returns JSON.
     pub fn is_json_text(&self, i: usize) -> bool {
         match self.0.get(i).map(|arg| &arg.kind) {
             Some(ExprKind::Call { function, .. }) => {
@@ -74,8 +74,8 @@ impl Literals<'_> {
     }
 }
 
-/// What a function makes of an argument before it can use it, such as a path: of a constant once, of a column when the text is
-/// not that of the row before.
+/// Caches the parsed form of an argument, such as a path. A constant is parsed once, a column value whenever it differs
+/// from the previous row's.
 struct Prepared<'a, T> {
     fixed: Option<&'a T>,
     last: Option<(String, T)>,
@@ -87,7 +87,7 @@ impl<'a, T> Prepared<'a, T> {
         Prepared { fixed, last: None, make }
     }
 
-    /// `text`: of this row.
+    /// Returns the parsed form of the current row's value `text`.
     fn of(&mut self, text: &str) -> std::result::Result<&T, String> {
         if let Some(fixed) = self.fixed {
             return Ok(fixed);
@@ -95,14 +95,14 @@ impl<'a, T> Prepared<'a, T> {
         if self.last.as_ref().is_none_or(|(known, _)| known != text) {
             self.last = Some((text.to_string(), (self.make)(text)?));
         }
-        Ok(&self.last.as_ref().expect("it was just put there").1)
+        Ok(&self.last.as_ref().expect("it was just set").1)
     }
 }
 
-/// The cargo feature of this crate that a call of the function needs; None if every build has it.
+/// The cargo feature of this crate that a call of the function needs. `None` if every build has it.
 ///
-/// Two answers are more than some calls need, because a name does not tell them apart: STR_TO_MAP runs without `regex` while its
-/// separators are plain texts, and a function of one's own without `wasm` if its module is native.
+/// The answer is conservative in two cases that the name alone does not distinguish: STR_TO_MAP runs without `regex` if
+/// its separators are plain strings, and a user-defined function runs without `wasm` if its module is native.
 pub fn feature_of(function_name: &str) -> Option<&'static str> {
     if of_reference(function_name).is_some() {
         return Some("wasm");
@@ -116,7 +116,7 @@ pub fn feature_of(function_name: &str) -> Option<&'static str> {
     }
 }
 
-/// The call of `name`. `node` compiles an argument.
+/// Compiles a call of the function `name`. `node` compiles an argument.
 pub(crate) fn compile(
     name: &str,
     args: &[Expr],
@@ -138,13 +138,13 @@ pub(crate) fn compile(
             let zone = matches!(ty, DataType::TimestampLtz(_)).then(|| "UTC".into());
             return Ok(Compiled::Node(Node::Watermark(zone)));
         }
-        // What ABS and its like make of a NULL without a type.
+        // ABS and similar functions of an untyped NULL give an untyped NULL.
         _ if *ty == DataType::Null && types[0] == *ty => {
             return Ok(Compiled::Node(Node::Constant(super::value::nulls(ty, 1))));
         }
         _ => {}
     }
-    // A bare NULL takes the type that its place wants.
+    // An untyped NULL gets the type expected at its position.
     let places: Vec<DataType> = (0..args.len())
         .map(|i| if types[i] == DataType::Null { builtin.null_type(i, &types, ty) } else { types[i].clone() })
         .collect();
@@ -173,7 +173,7 @@ fn by_library_name(
     }
 }
 
-/// Not a part of [`compile`], which calls itself for each level of an expression: its frame must stay small.
+/// Picks a function's kernel. Separate from [`compile`], which is recursive and must keep its stack frame small.
 #[inline(never)]
 fn kernel(
     builtin: Builtin,

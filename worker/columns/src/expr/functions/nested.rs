@@ -48,7 +48,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
             })
         }
         Builtin::ArrayContains => {
-            let DataType::Array(item) = &types[0] else { return Err(format!("{} is no array", types[0])) };
+            let DataType::Array(item) = &types[0] else { return Err(format!("{} is not an array", types[0])) };
             let same = compare::binary(BinaryOp::IsNotDistinctFrom, item, item)
                 .ok_or_else(|| format!("values of type {item} cannot be compared"))?;
             Box::new(move |args, rows| {
@@ -75,7 +75,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
             Box::new(move |_, rows| Ok(Value::Constant(name.clone()).to_array(rows)))
         }
         Builtin::ElementAt => match &types[0] {
-            // Of a VARIANT.
+            // Element access on a VARIANT, which is stored as a STRING.
             DataType::String => super::json::variant::element(&types[1]),
             DataType::Array(_) => {
                 let index_ty = types[1].clone();
@@ -123,7 +123,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
     })
 }
 
-/// Whether the first value lies between the others, whichever of them is the greater one. NULL if any of them is.
+/// BETWEEN SYMMETRIC: whether the first value lies between the other two, in either order. NULL if any is NULL.
 fn between(ty: &DataType) -> Result<Kernel, String> {
     let least =
         compare::binary(BinaryOp::LtEq, ty, ty).ok_or_else(|| format!("values of type {ty} cannot be compared"))?;
@@ -139,7 +139,7 @@ fn between(ty: &DataType) -> Result<Kernel, String> {
     }))
 }
 
-/// NULL if any argument is.
+/// GREATEST and LEAST. NULL if any argument is NULL.
 fn extreme(ty: DataType, better: BinaryOp) -> Result<Kernel, String> {
     let better = compare::binary(better, &ty, &ty).ok_or_else(|| format!("values of type {ty} cannot be compared"))?;
     Ok(Box::new(move |args, rows| {

@@ -1,4 +1,4 @@
-//! OBJECT_OF and OBJECT_UPDATE: rows with names. The planner has put the names into the type of the result.
+//! OBJECT_OF and OBJECT_UPDATE: rows with named fields. The planner has put the names into the result type.
 
 use super::Literals;
 use crate::expr::value::{Kernel, row_of};
@@ -8,8 +8,8 @@ use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 
 pub(super) fn kernel(function: Builtin, ty: &DataType, literals: &Literals, args: usize) -> Result<Kernel, String> {
-    let DataType::Row(fields) = ty else { return Err(format!("{ty} is no row")) };
-    // The argument that gives a field its value; None: it stays.
+    let DataType::Row(fields) = ty else { return Err(format!("{ty} is not a row")) };
+    // For each field, the argument that sets it. `None`: it keeps its value.
     let mut from = vec![None; fields.len()];
     for name_at in (1..args).step_by(2) {
         let name = literals.text(name_at).ok_or("expected the names of fields as constants")?;

@@ -1,4 +1,4 @@
-//! Calls of functions that a module of the plan has.
+//! Calls of user-defined functions from the plan's modules.
 
 use super::Compiled;
 use crate::error::Result;

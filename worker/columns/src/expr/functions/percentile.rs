@@ -1,5 +1,4 @@
-//! PERCENTILE: the value at a share of the way from the least to the greatest, between two values by their distance. It reads
-//! the map that COLLECT has made: each value with how often it came.
+//! PERCENTILE, with linear interpolation between values. It reads the map of values and their counts that COLLECT has built.
 
 use crate::expr::cast;
 use crate::expr::value::{Kernel, Longs, Value, build};
@@ -12,7 +11,7 @@ use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
-/// The values of a row in their order, each with how many there are up to it and with it.
+/// A row's sorted values, each with its cumulative count.
 struct Counted(Vec<(f64, f64)>);
 
 impl Counted {
@@ -51,7 +50,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
     if function == Builtin::Weighted {
         return weighted(types);
     }
-    let DataType::Map(value, _) = &types[0] else { return Err(format!("{} is no map", types[0])) };
+    let DataType::Map(value, _) = &types[0] else { return Err(format!("{} is not a map", types[0])) };
     let numbers = if **value == DataType::Bytes { None } else { Some(cast::kernel(value, &DataType::Float64, false)?) };
     let many = matches!(types[1], DataType::Array(_));
     Ok(Box::new(move |args, rows| {
@@ -111,7 +110,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
     }))
 }
 
-/// A value and its frequency as one text of bytes, for COLLECT counts single values.
+/// Packs a value and its frequency into one byte string, because COLLECT counts single values.
 fn weighted(types: &[DataType]) -> Result<Kernel, String> {
     let to_double = cast::kernel(&types[0], &DataType::Float64, false)?;
     let times_type = types[1].clone();
@@ -141,9 +140,9 @@ mod tests {
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 
-    /// Between the two values that the place lies between in the sorted list of all.
+    /// The reference interpolates between the two neighbouring values in the fully expanded, sorted list.
     #[test]
-    fn a_percentile_of_counts_is_that_of_all_values_in_a_row() {
+    fn percentile_of_counts_equals_that_of_the_expanded_values() {
         for seed in 0..300 {
             let mut rng = SmallRng::seed_from_u64(seed);
             let counts: Vec<(f64, i64)> =

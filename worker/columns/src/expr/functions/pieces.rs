@@ -1,5 +1,5 @@
-//! Functions that cut, pad, repeat and find pieces of texts. Positions count characters from 1. What a query can blow
-//! up without reading anything has a bound: a text is at most 16 MiB.
+//! Functions that cut, pad, repeat and search strings. Positions count characters from 1. Strings that a query can grow
+//! without any input are limited to 16 MiB.
 
 use crate::expr::value::{Kernel, Value, build, build_texts, longs, write_some};
 use arrow_array::types::Int32Type;
@@ -31,9 +31,9 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
                 if pad.is_empty() {
                     return Ok(false);
                 }
-                // Four bytes are the longest character.
+                // A character takes at most four bytes.
                 if length > BYTES_MAX / 4 {
-                    return Err(too_long(format!("a text padded to {length} characters")));
+                    return Err(too_long(format!("a string padded to {length} characters")));
                 }
                 let text = first(text, length);
                 if function == Builtin::Rpad {
@@ -56,7 +56,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
                 match text.len().checked_mul(times) {
                     Some(0) => {}
                     Some(bytes) if bytes <= BYTES_MAX => out.extend_from_slice(text.repeat(times).as_bytes()),
-                    _ => return Err(too_long(format!("a text of {} bytes {times} times", text.len()))),
+                    _ => return Err(too_long(format!("a string of {} bytes {times} times", text.len()))),
                 }
                 Ok(true)
             })
@@ -122,15 +122,15 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
                 Ok(write_some(at.and_then(|at| texts.get(at)?.get(row)), out))
             })
         }),
-        other => return Err(format!("{} does not cut texts", other.name())),
+        other => return Err(format!("{} is not a substring function", other.name())),
     })
 }
 
 fn too_long(what: String) -> String {
-    format!("{what} is longer than the {} MiB that a text may have", BYTES_MAX >> 20)
+    format!("{what} is longer than the {} MiB that a string may have", BYTES_MAX >> 20)
 }
 
-/// Where the n-th character from the start begins.
+/// The byte offset of the character with index `chars`.
 fn byte_of(text: &str, chars: usize) -> usize {
     text.char_indices().nth(chars).map_or(text.len(), |(at, _)| at)
 }
@@ -144,7 +144,7 @@ fn last(text: &str, chars: usize) -> &str {
     &text[byte_of(text, skipped)..]
 }
 
-/// Flink's rules: a start outside the text changes nothing, and a length that is not positive drops the rest.
+/// OVERLAY by Flink's rules: a start outside the string changes nothing, and a non-positive length drops the rest.
 fn overlay(text: &str, piece: &str, start: i64, length: i64, out: &mut Vec<u8>) {
     let chars = text.chars().count() as i64;
     if start < 1 || start > chars {
@@ -158,8 +158,8 @@ fn overlay(text: &str, piece: &str, start: i64, length: i64, out: &mut Vec<u8>) 
     }
 }
 
-/// Where the part stands for the n-th time, from this character on; a negative one counts from the end, where the search goes to
-/// the beginning. Occurrences may overlap.
+/// INSTR: the position of the n-th occurrence of `part`, starting at `from`. A negative `from` counts from the end and
+/// searches backwards. Occurrences may overlap.
 fn instr(text: &str, part: &str, from: i64, which: usize) -> i32 {
     if from == 0 {
         return 0;
@@ -183,7 +183,7 @@ fn instr(text: &str, part: &str, from: i64, which: usize) -> i32 {
     place as i32 + 1
 }
 
-/// A start before the text is its beginning, and the empty text stands there.
+/// LOCATE. A start below 1 means the beginning, and an empty `part` is found at position 1.
 fn locate(part: &str, text: &str, from: i64) -> i32 {
     if part.is_empty() {
         return 1;

@@ -1,5 +1,5 @@
-//! PRINTF, with the formats of Java's Formatter. Where that refuses a format or a value, the result is NULL, as in Flink. Dates,
-//! decimals and nested values look as CAST writes them.
+//! PRINTF, with the formats of Java's Formatter. If Java would reject a format or value, the result is NULL, as in
+//! Flink. Dates, decimals and nested values are formatted as by CAST.
 
 use crate::expr::cast::text::{Write, writer};
 use crate::expr::value::{Kernel, Longs, Value, build_texts, write_some};
@@ -8,17 +8,17 @@ use arrow_array::types::{Float32Type, Float64Type};
 use arrow_array::{Array, ArrayRef};
 use ef_proto::schema::DataType;
 
-/// What a width or a precision may be: a text is at most 16 MiB.
+/// Maximum width or precision, because a string is limited to 16 MiB.
 const LENGTH_MAX: usize = 16 << 20;
 
-/// One value of a row.
+/// One argument of PRINTF in one row.
 enum Arg {
     Null,
     Flag(bool),
-    /// With its width in bits.
+    /// An integer, with its width in bits.
     Whole(i64, u32),
     Real(f64, String),
-    /// Its text, with all digits.
+    /// A decimal as a string, with all its digits.
     Exact(String),
     Other(String),
 }
@@ -69,7 +69,8 @@ fn value(column: &ArrayRef, ty: &DataType, write: Option<Write>, row: usize) -> 
     }
 }
 
-/// `2024-01-02T03:04:05.100`, without seconds that are zero and with three, six or nine digits behind them.
+/// Formats a timestamp like Java's LocalDateTime, `2024-01-02T03:04:05.100`: zero seconds are omitted, and a fraction
+/// has three, six or nine digits.
 fn local(text: &str) -> String {
     let text = text.replacen(' ', "T", 1);
     let (whole, fraction) = text.split_once('.').unwrap_or((&text, ""));
@@ -80,7 +81,7 @@ fn local(text: &str) -> String {
     }
 }
 
-/// None: Java refuses.
+/// Applies the format. Returns `None` if Java would reject it.
 fn formatted(format: &str, args: &[Arg]) -> Result<Option<String>, String> {
     let (mut out, mut rest) = (String::new(), format);
     // The next argument in order, and the last one that was written.
@@ -90,7 +91,7 @@ fn formatted(format: &str, args: &[Arg]) -> Result<Option<String>, String> {
         let Some((spec, after)) = Spec::read(after) else { return Ok(None) };
         rest = after;
         if spec.width.max(spec.precision).is_some_and(|length| length > LENGTH_MAX) {
-            return Err(format!("PRINTF('{format}') is longer than the 16 MiB that a text may have"));
+            return Err(format!("PRINTF('{format}') is longer than the 16 MiB that a string may have"));
         }
         let written = if matches!(spec.conversion, b'n' | b'%') {
             spec.sign()
@@ -113,7 +114,7 @@ fn formatted(format: &str, args: &[Arg]) -> Result<Option<String>, String> {
     Ok(Some(out))
 }
 
-/// A number at the start of the text, and the rest.
+/// Parses a leading number and returns the remaining input.
 fn number(text: &str) -> Option<(usize, &str)> {
     let end = text.bytes().take_while(u8::is_ascii_digit).count();
     Some((text[..end].parse().ok()?, &text[end..]))
@@ -151,12 +152,12 @@ impl Spec {
         self.flags.contains(&flag)
     }
 
-    /// Whether it has no flags but these. `<` is none of the value.
+    /// Whether the spec has only these flags, ignoring `<`, which selects the argument.
     fn only(&self, flags: &[u8]) -> bool {
         self.flags.iter().all(|flag| *flag == b'<' || flags.contains(flag))
     }
 
-    /// `%%` and `%n`.
+    /// Formats `%%` and `%n`.
     fn sign(&self) -> Option<String> {
         if self.conversion == b'n' {
             return (self.flags.is_empty() && self.width.is_none() && self.precision.is_none()).then(|| "\n".into());
@@ -216,13 +217,13 @@ impl Spec {
         if self.has(b'-') { text + &blanks } else { blanks + &text }
     }
 
-    /// Zeros in front, so that with `more` characters it has the width.
+    /// Pads with leading zeros to the width, leaving space for `more` other characters.
     fn zeros(&self, digits: String, more: usize) -> String {
         let width = if self.has(b'0') { self.width.unwrap_or(0).saturating_sub(more) } else { 0 };
         "0".repeat(width.saturating_sub(digits.len())) + &digits
     }
 
-    /// A comma between thousands, in front of the point.
+    /// Inserts thousands separators into the integer part.
     fn grouped(&self, number: &str) -> String {
         if !self.has(b',') {
             return number.to_string();
@@ -276,7 +277,7 @@ impl Spec {
     }
 }
 
-/// The shortest digits that mean the number: `digits[0]` stands at 10^exponent.
+/// The shortest decimal digits that represent a number. `digits[0]` has the weight 10^exponent.
 struct Digits {
     digits: Vec<u8>,
     exponent: i64,
@@ -290,7 +291,7 @@ impl Digits {
         Digits { digits, exponent: exponent.parse().unwrap_or(0) }
     }
 
-    /// Of `-123.45`.
+    /// Parses a decimal string such as `-123.45`.
     fn of_text(text: &str) -> Digits {
         let text = text.trim_start_matches('-');
         let whole = text.find('.').unwrap_or(text.len());
@@ -302,7 +303,7 @@ impl Digits {
         }
     }
 
-    /// With so many digits, half up.
+    /// Rounds half up to `keep` significant digits.
     fn rounded(&self, keep: i64) -> Digits {
         let mut digits = self.digits.clone();
         if keep >= digits.len() as i64 {

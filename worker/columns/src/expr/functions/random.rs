@@ -19,19 +19,19 @@ impl Generator {
         Generator { state: (seed as u64 ^ Self::MULTIPLIER) & Self::MASK }
     }
 
-    /// At most 31 bits.
+    /// The next `bits` random bits, at most 31.
     fn bits(&mut self, bits: u32) -> i64 {
         self.state = self.state.wrapping_mul(Self::MULTIPLIER).wrapping_add(0xB) & Self::MASK;
         (self.state >> (48 - bits)) as i64
     }
 
-    /// From 0 to 1.
+    /// A random double in `[0, 1)`.
     fn double(&mut self) -> f64 {
         let (high, low) = (self.bits(26), self.bits(27));
         ((high << 27) + low) as f64 / (1i64 << 53) as f64
     }
 
-    /// From 0 to below a positive bound.
+    /// A random integer in `[0, bound)`, for a positive bound.
     fn below(&mut self, bound: i32) -> i32 {
         let bound = i64::from(bound);
         if bound & (bound - 1) == 0 {
@@ -39,7 +39,7 @@ impl Generator {
         }
         loop {
             let drawn = self.bits(31);
-            // The last numbers, which do not fill a whole round of the bound, would prefer small results.
+            // Reject values in the last, incomplete multiple of the bound, which would bias towards small results.
             if drawn - drawn % bound + bound - 1 <= i64::from(i32::MAX) {
                 return (drawn % bound) as i32;
             }
@@ -47,7 +47,7 @@ impl Generator {
     }
 }
 
-/// The generator of a constant seed goes on from row to row; a column of seeds makes one for each row.
+/// With a constant seed, one generator continues from row to row. With a column of seeds, each row gets its own.
 pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Kernel {
     let types = types.to_vec();
     let constant: Mutex<Option<Generator>> = Mutex::new(None);

@@ -1,5 +1,5 @@
-//! REGEXP and its relatives over the `fancy_regex` crate, with Java's syntax. A literal pattern is compiled once and checked at
-//! the start; one from a column is compiled when it changes.
+//! REGEXP and related functions, with Java's syntax, on the `fancy_regex` crate. A literal pattern is compiled and
+//! checked once at the start; a pattern from a column is recompiled when it changes.
 
 use super::{Literals, Prepared};
 use crate::expr::value::{Cells, Kernel, Longs, Value, build, build_texts, write_some};
@@ -16,12 +16,12 @@ pub(super) fn regex(pattern: &str) -> Result<Regex, String> {
     Regex::new(&translated(pattern)?).map_err(|e| format!("regular expression '{pattern}': {e}"))
 }
 
-/// An expression with look-around or references may need more steps than it is given.
+/// Converts a matching error: look-around or backreferences may exceed the backtracking limit.
 pub(super) fn tried<T>(result: fancy_regex::Result<T>) -> Result<T, String> {
     result.map_err(|e| format!("regular expression: {e}"))
 }
 
-/// The texts of a batch, and the expression for each.
+/// The input strings of a batch, and the regular expression for each.
 struct Searches<'a> {
     texts: Cells<&'a StringArray>,
     patterns: Cells<&'a StringArray>,
@@ -33,7 +33,7 @@ impl<'a> Searches<'a> {
         Searches { texts: args[0].texts(), patterns: args[1].texts(), regexes: Prepared::new(fixed, regex) }
     }
 
-    /// None: the text or the pattern is NULL.
+    /// A row's string and regular expression. `None` if either is NULL.
     fn of(&mut self, row: usize) -> Result<Option<(&'a str, &Regex)>, String> {
         match self.texts.get(row).zip(self.patterns.get(row)) {
             Some((text, pattern)) => Ok(Some((text, self.regexes.of(pattern)?))),
@@ -51,7 +51,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &Literals)
             let mut searches = Searches::new(args, fixed.as_ref());
             build_texts(rows, |row, out| {
                 let Some(with) = replacements.get(row) else { return Ok(false) };
-                // Flink: a row whose pattern is wrong has no result. `$1` in the replacement is no group.
+                // As in Flink, an invalid pattern gives NULL, and `$1` in the replacement is literal.
                 let Ok(Some((text, regex))) = searches.of(row) else { return Ok(false) };
                 out.extend_from_slice(tried(regex.try_replacen(text, 0, NoExpand(with)))?.as_bytes());
                 Ok(true)
@@ -63,7 +63,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &Literals)
             let mut out = BooleanArray::builder(rows);
             for row in 0..rows {
                 match searches.of(row)? {
-                    // Flink: nothing is found by an empty pattern.
+                    // As in Flink, an empty pattern matches nothing.
                     Some((text, regex)) => {
                         out.append_value(patterns.get(row) != Some("") && tried(regex.is_match(text))?);
                     }
@@ -100,7 +100,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &Literals)
             })
         }),
         Builtin::RegexpExtractAll => Box::new(move |args, rows| {
-            // Without a number the first group is meant.
+            // The group defaults to 1.
             let groups = group_of(args, group_type.as_ref(), 1)?;
             let mut searches = Searches::new(args, fixed.as_ref());
             let mut out = ListBuilder::new(StringBuilder::new());
@@ -136,7 +136,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &Literals)
     })
 }
 
-/// The number of the group that is wanted of each row.
+/// Returns a function that gives each row's group number.
 fn group_of<'a>(
     args: &'a [Value],
     ty: Option<&DataType>,
@@ -145,7 +145,7 @@ fn group_of<'a>(
     match args.get(2).zip(ty) {
         None => Ok(Box::new(move |_| Some(default))),
         Some((groups, ty)) => {
-            let groups = Longs::of(groups, ty).ok_or_else(|| format!("{ty} is no number of a group"))?;
+            let groups = Longs::of(groups, ty).ok_or_else(|| format!("{ty} is not a group number"))?;
             Ok(Box::new(move |row| groups.get(row)))
         }
     }

@@ -1,4 +1,4 @@
-//! Texts in parts: SPLIT by a text, STR_TO_MAP by patterns, as Java's `String.split` cuts.
+//! Splits strings: SPLIT by a delimiter, and STR_TO_MAP by patterns, like Java's `String.split`.
 
 use super::maps::of_entries;
 #[cfg(feature = "regex")]
@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// An empty text has no parts; an empty delimiter makes one of each character.
+/// SPLIT. An empty string has no parts; an empty delimiter splits into characters.
 pub(super) fn split() -> Kernel {
     Box::new(|args, rows| {
         let (texts, delimiters) = (args[0].texts(), args[1].texts());
@@ -63,7 +63,7 @@ impl Separator {
     }
 }
 
-/// The parts between the matches; at most `most`, or all without the empty ones at the end.
+/// Splits at the matches into at most `most` parts. Without a limit, trailing empty parts are removed.
 fn cut<'t>(text: &'t str, by: &Separator, most: Option<usize>) -> Result<Vec<&'t str>, String> {
     let (mut parts, mut from) = (Vec::new(), 0);
     for found in by.matches(text) {
@@ -71,7 +71,7 @@ fn cut<'t>(text: &'t str, by: &Separator, most: Option<usize>) -> Result<Vec<&'t
         if most.is_some_and(|most| parts.len() + 1 >= most) {
             break;
         }
-        // Nothing in front of the text is no part.
+        // An empty match at the start produces no leading part.
         if found.end == 0 {
             continue;
         }
@@ -85,7 +85,8 @@ fn cut<'t>(text: &'t str, by: &Separator, most: Option<usize>) -> Result<Vec<&'t
     Ok(parts)
 }
 
-/// `a=1,b=2`. A part without the second pattern is a key whose value is NULL; of equal keys the last one counts.
+/// STR_TO_MAP, as in `a=1,b=2`. A part without the second separator is a key with a NULL value; for duplicate keys, the
+/// last one wins.
 pub(super) fn to_map(given: usize, literals: &Literals) -> Result<Kernel, String> {
     let fixed = [(1, ","), (2, "=")].map(|(place, default)| {
         let pattern = if place < given { literals.text(place) } else { Some(default) };

@@ -1,4 +1,4 @@
-//! Functions of texts that Flink has and DataFusion lacks or means otherwise. Positions count characters.
+//! String functions that Flink has, and that DataFusion lacks or defines differently. Positions count characters.
 
 use crate::expr::value::{Kernel, Value, build, build_texts, longs, write_joined, write_some};
 use arrow_array::BooleanArray;
@@ -7,7 +7,7 @@ use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
-/// `a || b || …`: NULL if any of them is.
+/// `a || b || …`: NULL if any operand is NULL.
 pub(crate) fn concat_kernel() -> Kernel {
     Box::new(|args, rows| {
         let texts: Vec<_> = args.iter().map(Value::texts).collect();
@@ -51,7 +51,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             build_texts(rows, |row, out| {
                 let delimiter = match (&delimiters, &codes) {
                     (Some(delimiters), _) => delimiters.get(row),
-                    // A character by its code, from 1 to 255.
+                    // The delimiter is a character code from 1 to 255.
                     (_, Some(codes)) => {
                         let code = codes.get(row).and_then(|code| u8::try_from(code).ok()).filter(|code| *code > 0);
                         buffer.clear();
@@ -91,7 +91,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
         Builtin::IsAlpha => test(|text| !text.is_empty() && text.chars().all(char::is_alphabetic)),
         Builtin::IsDigit => test(|text| !text.is_empty() && text.chars().all(char::is_numeric)),
         Builtin::IsDecimal => test(is_decimal),
-        other => return Err(format!("{} is not a function of texts", other.name())),
+        other => return Err(format!("{} is not a string function", other.name())),
     })
 }
 
@@ -100,7 +100,7 @@ fn hash_code(text: &str) -> i32 {
     text.encode_utf16().fold(0i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(unit as i32)).wrapping_abs()
 }
 
-/// A test of a text; NULL passes none.
+/// The kernel of a string predicate. NULL gives FALSE.
 fn test(passes: fn(&str) -> bool) -> Kernel {
     Box::new(move |args, rows| {
         let texts = args[0].texts();
@@ -109,7 +109,7 @@ fn test(passes: fn(&str) -> bool) -> Kernel {
     })
 }
 
-/// What Java reads as a number: an exponent, spaces around it and a type's letter behind it are let pass.
+/// Whether Java parses the string as a number. An exponent, surrounding spaces and a type suffix are allowed.
 fn is_decimal(text: &str) -> bool {
     let text = text.trim();
     let digits = text.trim_start_matches(['+', '-']);
@@ -124,7 +124,8 @@ fn is_decimal(text: &str) -> bool {
     begun && digits.parse::<f64>().is_ok()
 }
 
-/// From 1; 0 is 1; a negative start counts from the end and yields nothing beyond the beginning.
+/// SUBSTRING. `start` is 1-based, and 0 means 1. A negative start counts from the end, and gives an empty string if it
+/// is before the beginning.
 fn substring(text: &str, start: i64, length: i64) -> &str {
     let skip = match start {
         0 => 0,

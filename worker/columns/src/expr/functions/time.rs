@@ -14,7 +14,7 @@ use ef_proto::schema::{DataType, Unit};
 use ef_proto::zone::{WallClock, Zone};
 
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
-/// 0000-01-01 to 9999-12-31: the moments that TO_TIMESTAMP_LTZ knows.
+/// 0000-01-01 to 9999-12-31: the range that TO_TIMESTAMP_LTZ supports.
 const MILLIS_KNOWN: std::ops::RangeInclusive<i64> = -62_167_219_200_000..=253_402_300_799_999;
 const DEFAULT_PATTERN: &str = "yyyy-MM-dd HH:mm:ss";
 
@@ -39,7 +39,7 @@ enum Part {
     Microsecond,
     Nanosecond,
     Epoch,
-    /// So many digits behind the second, from 1 to 9.
+    /// The number of fractional digits of the second, from 1 to 9.
     Digits(u8),
 }
 
@@ -64,7 +64,7 @@ fn part(name: &str) -> Result<Part, String> {
         "MICROSECOND" => Part::Microsecond,
         "NANOSECOND" => Part::Nanosecond,
         "EPOCH" => Part::Epoch,
-        // Of a cast to TIMESTAMP(2).
+        // Generated for a cast such as to TIMESTAMP(2).
         other if let Some(digits) = other.strip_prefix("SECOND(").and_then(|rest| rest.strip_suffix(')')) => {
             match digits.parse() {
                 Ok(digits @ 1..=9) => Part::Digits(digits),
@@ -80,7 +80,7 @@ fn part(name: &str) -> Result<Part, String> {
     })
 }
 
-/// Seconds since the epoch and nanoseconds of a value of a time's type (a TIME is on 1970-01-01).
+/// Converts a date, time or timestamp to seconds since the epoch and nanoseconds. A TIME is on 1970-01-01.
 fn moment(value: i64, ty: &DataType) -> (i64, u32) {
     match ty {
         DataType::Date => (value * civil::SECONDS_PER_DAY, 0),
@@ -89,7 +89,7 @@ fn moment(value: i64, ty: &DataType) -> (i64, u32) {
     }
 }
 
-/// The pattern as a literal is compiled once; else each time that it changes.
+/// A date pattern argument: compiled once if it is a literal, otherwise for each row.
 struct Patterns {
     fixed: Option<Pattern>,
 }
@@ -252,7 +252,8 @@ pub(super) fn kernel(
             let zone = literals.text(2).map(Zone::parse).transpose()?;
             Box::new(move |args, rows| {
                 let times = longs(&args[1], &types[1])?;
-                // Ticks of a second; a date is counted in its own milliseconds and goes back to days.
+                // Ticks per second, and the factor back to the input's unit: a date is rounded in milliseconds and
+                // converted back to days.
                 let (per_second, back) = match &types[1] {
                     DataType::Date => (1000, MILLIS_PER_DAY),
                     DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => (civil::ticks_per_second(*unit), 1),
@@ -303,7 +304,7 @@ pub(super) fn kernel(
                 build::<Int32Type>(rows, &ty, |row| {
                     let Some((a, b)) = a.get(row).zip(b.get(row)) else { return Ok(None) };
                     let count = difference(part, moment(a, &types[1]), moment(b, &types[2])).unwrap_or(0);
-                    // Java's cast, which keeps the lowest bits of what an INT cannot hold.
+                    // Like Java's cast, keep the lowest bits on overflow.
                     Ok(Some(count as i32))
                 })
             })
@@ -312,7 +313,7 @@ pub(super) fn kernel(
     })
 }
 
-/// `2026-3-14 6:59:07.5` or `2026-3-14`: what TO_TIMESTAMP reads as well if a text does not fit its pattern.
+/// Parses `2026-3-14 6:59:07.5` or `2026-3-14`, which TO_TIMESTAMP accepts as a fallback if its pattern does not match.
 fn plain_timestamp(text: &str) -> Option<i64> {
     let text = text.trim();
     let is_plain = match text.split_once(' ') {
@@ -324,20 +325,21 @@ fn plain_timestamp(text: &str) -> Option<i64> {
     if is_plain { civil::parse_timestamp(text.as_bytes(), Unit::Milli) } else { None }
 }
 
-/// Whether a text that is a timestamp says where its clock is: `Z` or an offset behind the time.
+/// Whether a timestamp string has `Z` or an offset after the time.
 fn has_offset(text: &str) -> bool {
     let time = text.trim().split_once([' ', 'T', 't']).map_or("", |(_, time)| time);
     time.contains(['Z', 'z', '+', '-'])
 }
 
-/// Between the times of a zone and instants, in ticks of a unit: `f` maps milliseconds, and what is finer stays.
+/// Applies `f`, a conversion between local time and instants in milliseconds, to ticks of `unit`. Sub-millisecond
+/// digits are kept.
 fn by_millis(ticks: i64, unit: Unit, f: impl FnOnce(i64) -> i64) -> Option<i64> {
     let per_milli = unit.per_milli();
     let millis = ticks.div_euclid(per_milli);
     ticks.checked_add(f(millis).checked_sub(millis)?.checked_mul(per_milli)?)
 }
 
-/// As Flink has it: fractions of a millisecond are cut towards zero, and what is not in the years 0000 to 9999 is NULL.
+/// As in Flink, fractions of a millisecond are truncated towards zero, and times outside the years 0000 to 9999 are NULL.
 fn to_timestamp_ltz(types: Vec<DataType>, ty: DataType, literals: &Literals) -> Result<Kernel, String> {
     let factor = match (types.len(), literals.int(1)) {
         (1, _) | (_, Some(3)) => 1i64,
@@ -345,7 +347,7 @@ fn to_timestamp_ltz(types: Vec<DataType>, ty: DataType, literals: &Literals) -> 
         _ => return Err("the precision must be the literal 0 (seconds) or 3 (milliseconds)".into()),
     };
     let known = |millis: &i64| MILLIS_KNOWN.contains(millis);
-    // NaN is zero to `as`, and no moment.
+    // `as` would turn NaN into 0, but it must give NULL.
     let float = move |v: f64| Some((v * factor as f64) as i64).filter(|_| !v.is_nan()).filter(known);
     Ok(Box::new(move |args, rows| match &types[0] {
         DataType::Float64 => {
@@ -376,7 +378,7 @@ fn to_timestamp_ltz(types: Vec<DataType>, ty: DataType, literals: &Literals) -> 
 fn extract(part: Part, (seconds, nanos): (i64, u32)) -> i64 {
     let days = seconds.div_euclid(civil::SECONDS_PER_DAY);
     let of_day = seconds.rem_euclid(civil::SECONDS_PER_DAY);
-    // Not for the parts of a day.
+    // Computed lazily, because time-of-day parts do not need the date.
     let civil = || civil::civil_from_days(days);
     let year = || civil().0;
     match part {
@@ -397,7 +399,7 @@ fn extract(part: Part, (seconds, nanos): (i64, u32)) -> i64 {
         Part::Hour => of_day / 3600,
         Part::Minute => of_day / 60 % 60,
         Part::Second => of_day % 60,
-        // Those behind the second.
+        // The fraction of the second.
         Part::Millisecond => i64::from(nanos) / 1_000_000,
         Part::Microsecond => i64::from(nanos) / 1000,
         Part::Nanosecond => i64::from(nanos),
@@ -406,7 +408,7 @@ fn extract(part: Part, (seconds, nanos): (i64, u32)) -> i64 {
     }
 }
 
-/// A part of an interval, with its sign: hours are those beyond whole days.
+/// Extracts a signed part of an interval. Hours exclude whole days.
 fn of_interval(part: Part, interval: IntervalMonthDayNano) -> Option<i64> {
     let months = i64::from(interval.months);
     let millis = i64::from(interval.days) * MILLIS_PER_DAY + interval.nanoseconds / 1_000_000;
@@ -423,8 +425,8 @@ fn of_interval(part: Part, interval: IntervalMonthDayNano) -> Option<i64> {
     })
 }
 
-/// The start of the unit that holds `ticks`; None for units that are no stretch of time, and where the start is out of
-/// range. Weeks begin on Sunday.
+/// Rounds `ticks` down to the start of the unit. `None` if the part is not a period of time, or on overflow. Weeks
+/// begin on Sunday.
 fn floor(part: Part, ticks: i64, per_second: i64) -> Option<i64> {
     let per_day = per_second * civil::SECONDS_PER_DAY;
     let days = ticks.div_euclid(per_day);
@@ -452,7 +454,7 @@ fn floor(part: Part, ticks: i64, per_second: i64) -> Option<i64> {
     }
 }
 
-/// The start itself where `ticks` is one, else the next start.
+/// Rounds `ticks` up to the start of a unit.
 fn ceil(part: Part, ticks: i64, per_second: i64) -> Option<i64> {
     let start = floor(part, ticks, per_second)?;
     if start == ticks {
@@ -501,7 +503,7 @@ fn difference(part: Part, a: (i64, u32), b: (i64, u32)) -> Option<i128> {
     })
 }
 
-/// Whole months: from the last day of a month to the last one of a shorter month is one, as in Flink.
+/// Whole months between two times. As in Flink, the last day of a month to the last day of a shorter month counts as one.
 fn months_between(a: (i64, u32), b: (i64, u32)) -> i128 {
     if b < a {
         return -months_between(b, a);

@@ -1,5 +1,5 @@
-//! PARSE_URL: a part of a URL, as java.net.URL takes it apart. NULL for what is no URL and for a part that it lacks.
-//! URL_ENCODE and URL_DECODE write and read the texts of HTML forms, as java.net.URLEncoder does.
+//! PARSE_URL extracts a part of a URL, as java.net.URL parses it; an invalid URL or a missing part gives NULL.
+//! URL_ENCODE and URL_DECODE use HTML form encoding, as java.net.URLEncoder does.
 
 use crate::expr::value::{Kernel, Value, build_texts, map_texts, write_some};
 use ef_proto::function::Builtin;
@@ -48,7 +48,7 @@ fn encode(text: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// None: there is a `%` without two digits.
+/// Returns `None` if a `%` is not followed by two hexadecimal digits.
 fn decode(text: &str) -> Option<String> {
     let (mut bytes, mut decoded) = (text.bytes(), Vec::with_capacity(text.len()));
     while let Some(byte) = bytes.next() {
@@ -92,7 +92,7 @@ fn part_of(url: &str, part: &str) -> Option<String> {
         "AUTHORITY" => Some(authority).filter(|text| !text.is_empty())?.into(),
         "USERINFO" => user?.into(),
         "HOST" => match server.rsplit_once(':') {
-            // Not inside the brackets of an IPv6 address.
+            // Strip the port, but not a colon inside the brackets of an IPv6 address.
             Some((host, port)) if port.bytes().all(|b| b.is_ascii_digit()) => host.into(),
             _ => server.into(),
         },

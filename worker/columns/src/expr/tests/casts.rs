@@ -6,7 +6,7 @@ fn try_cast(input: Expr, ty: DataType) -> Expr {
     Expr { kind: ExprKind::Cast { input: Box::new(input), safe: true }, ty }
 }
 
-/// The planner refuses what it does not allow, so neither may know a cast more than the other.
+/// The planner rejects casts by its table, so the table and the kernels must support the same casts.
 #[test]
 fn the_table_of_casts_and_the_kernels_agree() {
     use DataType as T;
@@ -105,10 +105,10 @@ fn values_cast_or_say_why_not() {
 }
 
 #[test]
-fn a_number_that_does_not_fit_ends_no_job() {
+fn numeric_overflow_fails_no_job() {
     use DataType as T;
     let dec = |precision, scale| T::Decimal { precision, scale };
-    // What CAST makes of it, and TRY_CAST.
+    // Each case has the results of CAST and of TRY_CAST.
     for (input, ty, cut, tried) in [
         (int(128), T::Int8, "-128", "NULL"),
         (int(5_000_000_000), T::Int32, "705032704", "NULL"),

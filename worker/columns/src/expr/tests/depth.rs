@@ -3,8 +3,8 @@
 use super::*;
 use ef_proto::expr::DEPTH_MAX;
 
-/// The stack that Rust gives a thread, and tasks have. Code without optimisation needs a multiple of it: `make test` says so by a
-/// variable. `cargo test --release --package ef-worker depth` tries the stack itself.
+/// Rust's default thread stack size, which tasks have. Unoptimised code needs several times as much, so `make test`
+/// sets a variable. `cargo test --release --package ef-worker depth` tests the real size.
 fn stack_bytes() -> usize {
     let times = if std::env::var_os("EDGEFLOW_UNOPTIMISED").is_some() { 16 } else { 1 };
     times * (2 << 20)

@@ -8,7 +8,7 @@ use rand::seq::IteratorRandom;
 use rand::{Rng, SeedableRng};
 
 #[test]
-fn texts() {
+fn strings() {
     check(call(Concat, vec![text("a"), text("b")]), "ab");
     check(call(Concat, vec![text("a"), null(DataType::String)]), "NULL");
     check(call(ConcatWs, vec![text("-"), text("a"), null(DataType::String), text("c")]), "a-c");
@@ -37,9 +37,10 @@ fn texts() {
     check_fails(call(JsonValue, vec![text("{}"), text("a.b")]), "JSON path");
 }
 
-/// Arguments of all types that a row takes: none makes the kernel panic, and some have a value, or NULL.
+/// Tries arguments of all types that a function's table row accepts: the kernel never panics, and some calls return a
+/// value or NULL.
 #[test]
-fn each_function_takes_what_its_row_says() {
+fn each_function_accepts_its_declared_arguments() {
     let array = |items: Vec<Expr>| call(MakeArray, items);
     let map = |key: Expr, value: Expr| call(MapFromArrays, vec![array(vec![key]), array(vec![value])]);
     let mut pool = vec![null(DataType::Null), int(1), int(-7), float(0.5), decimal(150, 6, 2), boolean(true)];
@@ -62,7 +63,7 @@ fn each_function_takes_what_its_row_says() {
             let mut args: Vec<Expr> = Vec::new();
             for place in 0..rng.random_range(0..5) {
                 let takes = |arg: &&Expr| function.kind(place) & kinds::of(&arg.ty) != 0;
-                // Operators want two arguments of one type.
+                // Operators need two arguments of the same type.
                 let again = args.first().filter(|_| rng.random_bool(0.5)).filter(takes).cloned();
                 let Some(arg) = again.or_else(|| pool.iter().filter(takes).choose(&mut rng).cloned()) else { break };
                 args.push(arg);
@@ -90,7 +91,7 @@ fn a_constant_seed_gives_each_row_another_number() {
 }
 
 #[test]
-fn pieces_of_texts() {
+fn substrings() {
     let t = |name: Builtin, s: &str, n| call(name, vec![text(s), int(n)]);
     check(t(Left, "grün", 3), "grü");
     check(t(Left, "hello", -1), "");
@@ -158,7 +159,7 @@ fn pieces_of_texts() {
 }
 
 #[test]
-fn texts_in_other_forms() {
+fn string_encodings() {
     for (plain, coded) in [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foob", "Zm9vYg==")] {
         check(call(ToBase64, vec![text(plain)]), coded);
         check(call(FromBase64, vec![text(coded)]), plain);

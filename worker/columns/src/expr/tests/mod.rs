@@ -1,4 +1,4 @@
-//! What the evaluator promises: tables for casts and functions, a naive recomputation for the rest.
+//! Tests of the evaluator: tables of cases for casts and functions, and a naive recomputation for the rest.
 
 mod casts;
 mod depth;
@@ -101,7 +101,7 @@ fn shown(array: &ArrayRef, ty: &DataType) -> Vec<String> {
     (0..array.len()).map(|row| texts.get(row).map_or("NULL".into(), str::to_string)).collect()
 }
 
-/// The literals of a tree, moved into columns: the same expression without anything to fold.
+/// Moves a tree's literals into columns, so that the same expression has nothing to fold.
 fn unfold(expr: &Expr, columns: &mut Vec<(DataType, ArrayRef)>) -> Expr {
     let mut expr = expr.clone();
     let fixed =

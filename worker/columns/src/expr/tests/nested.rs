@@ -1,4 +1,4 @@
-//! Maps, and what lies hidden in nested columns: under a NULL row or list, or outside of a slice.
+//! Tests of maps, and of hidden values in nested columns: under a NULL row or list, or outside a slice.
 
 use super::*;
 use arrow_array::builder::{MapBuilder, MapFieldNames, StringBuilder};
@@ -12,7 +12,7 @@ fn map_type() -> DataType {
     DataType::Map(Box::new(DataType::String), Box::new(DataType::String))
 }
 
-/// A map a row; None is a NULL map.
+/// One map per row; `None` is a NULL map.
 fn maps(rows: &[Option<&[(&str, Option<&str>)]>]) -> ArrayRef {
     let names = MapFieldNames { entry: "entries".into(), key: "key".into(), value: "value".into() };
     let mut builder = MapBuilder::new(Some(names), StringBuilder::new(), StringBuilder::new());
@@ -90,7 +90,7 @@ fn a_map_that_would_lose_a_key_to_try_cast_is_null() {
 }
 
 #[test]
-fn what_no_row_shows_cannot_fail_a_cast() {
+fn hidden_items_cannot_fail_a_cast() {
     let (list, small) = (DataType::Array(Box::new(DataType::Int64)), DataType::Array(Box::new(DataType::Int8)));
     let lists = ListArray::from_iter_primitive::<Int64Type, _, _>([
         Some(vec![Some(1000)]),

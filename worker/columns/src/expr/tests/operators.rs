@@ -20,7 +20,7 @@ fn comparisons_are_those_of_sql_not_a_total_order() {
     let values = [f64::NEG_INFINITY, -1.0, -0.0, 0.0, 1.0, f64::INFINITY, f64::NAN, -f64::NAN];
     for a in values {
         for b in values {
-            // None with a NaN: Java.
+            // As in Java, comparisons with NaN are false.
             let order = a.partial_cmp(&b);
             for (op, expected) in [
                 (Eq, order.is_some_and(|o| o.is_eq())),
@@ -29,7 +29,7 @@ fn comparisons_are_those_of_sql_not_a_total_order() {
                 (LtEq, order.is_some_and(|o| o.is_le())),
                 (Gt, order.is_some_and(|o| o.is_gt())),
                 (GtEq, order.is_some_and(|o| o.is_ge())),
-                // What tells values apart knows one NaN.
+                // IS DISTINCT FROM treats all NaNs as equal.
                 (IsNotDistinctFrom, order.map_or(a.is_nan() && b.is_nan(), |o| o.is_eq())),
             ] {
                 let shown = if expected { "TRUE" } else { "FALSE" };
@@ -101,7 +101,7 @@ fn rows_that_a_branch_does_not_take_cannot_fail_in_it() {
 }
 
 #[test]
-fn an_error_needs_a_row_that_meets_it() {
+fn failing_expression_fails_only_if_a_row_reaches_it() {
     let ty = DataType::String;
     let (schema, rows) = batch(vec![(&ty, column(&ty, &["7", "x", ""].map(|t| Scalar::String(t.into()))))]);
     let number = || Expr::column(0, DataType::String).cast(DataType::Int64);
@@ -183,7 +183,7 @@ fn decimals_are_exact_and_null_where_their_type_cannot_hold_them() {
     check(op(Mod, decimal(-750, 5, 2), decimal(20, 5, 1), 10, 2), "-1.50");
     check(op(Add, decimal(99, 2, 0), decimal(1, 2, 0), 2, 0), "NULL");
     check_fails(op(Div, decimal(1, 2, 0), decimal(0, 2, 0), 10, 2), "division by zero");
-    // Beyond 256 bits on the way: 10^37 / 10^-38 needs 81 digits at the scale 6.
+    // The intermediate result exceeds 256 bits: 10^37 / 10^-38 needs 81 digits at scale 6.
     check(op(Div, decimal(10i128.pow(37), 38, 0), decimal(1, 38, 38), 38, 6), "NULL");
     check(op(Div, decimal(5 * 10i128.pow(37), 38, 38), decimal(-1, 38, 0), 38, 0), "-1");
 }
@@ -194,7 +194,7 @@ fn intervals_move_times_and_times_differ_by_intervals() {
     check(binary(Sub, timestamp("2026-03-14 06:59:00"), interval(0, 0, 5_000_000_000)), "2026-03-14 06:58:55.000");
     check(binary(Add, timestamp("2026-01-31 12:00:00"), interval(1, 0, 0)), "2026-02-28 12:00:00.000");
     check(binary(Add, timestamp("2026-12-31 12:00:00"), interval(0, 1, 0)), "2027-01-01 12:00:00.000");
-    // Eleven months more would be beyond 2262, 273 days less is not.
+    // Adding eleven months overflows (after 2262), but subtracting 273 days brings the result back into range.
     let nanos = timestamp("2262-01-01 00:00:00").cast(DataType::Timestamp(Unit::Nano));
     check(binary(Add, nanos, interval(11, -300, 0)), "2262-02-04 00:00:00.000000000");
     let apart = Expr::binary(Sub, timestamp("2026-01-02"), timestamp("2026-01-01"), DataType::Interval);

@@ -1,4 +1,5 @@
-//! The kernels with DataFusion's names against DataFusion's library, over seeded odd values, as columns and as constants.
+//! Compares the kernels that have DataFusion's names with DataFusion's library, on seeded edge-case values, as columns
+//! and as constants.
 
 use super::*;
 use crate::expr::feature_of;
@@ -37,7 +38,7 @@ fn plain_separators_need_no_regular_expressions() {
 }
 
 #[test]
-fn random_values_differ_by_row_batch_and_program() {
+fn random_values_differ_by_row_batch_and_compiled_expression() {
     let (schema, rows) = batch(vec![(&DataType::Int64, column(&DataType::Int64, &vec![Scalar::Null; 1000]))]);
     let mut seen = BTreeSet::new();
     for _ in 0..2 {
@@ -101,7 +102,7 @@ mod against_the_library {
         }
     }
 
-    /// The library finds a function by its name in any case, and the kernels only by that in lower case.
+    /// Routes a call to the library, which matches names in any case, whereas the kernels match only lower case.
     fn of_library(expr: &Expr) -> Expr {
         let mut expr = expr.clone();
         if let ExprKind::Call { function, args } = &mut expr.kind
@@ -156,7 +157,7 @@ mod against_the_library {
     }
 
     #[test]
-    fn texts_agree() {
+    fn strings_agree() {
         let of_texts = |names: &[&str], count: usize, ty: DataType| {
             for name in names {
                 let mut types = vec![T::String; count];

@@ -1,5 +1,5 @@
-//! Instants and wall-clock times: the session's zone is UTC, so the two print alike, and only a text's own offset moves
-//! anything.
+//! Tests of instants and wall-clock times. The session's zone is UTC, so both are formatted alike, and only an offset
+//! in the string shifts a value.
 
 use super::*;
 use Builtin::*;

@@ -1,4 +1,4 @@
-//! Dates and times against a walk over the calendar, and there and back again.
+//! Tests of dates and times against a day-by-day walk of the calendar, and round trips.
 
 use super::*;
 use chrono::{Datelike, NaiveDate};

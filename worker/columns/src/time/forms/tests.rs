@@ -1,4 +1,4 @@
-//! Forms of dates and times one by one, and random moments against chrono's own writing of them.
+//! Tests of each date and time format, and of random times formatted by chrono.
 
 use super::*;
 use chrono::{DateTime, Datelike, NaiveDate, Timelike};
@@ -8,7 +8,7 @@ use rand::{Rng, SeedableRng};
 const DAY: Option<DateOrder> = Some(DateOrder::DayFirst);
 const MONTH: Option<DateOrder> = Some(DateOrder::MonthFirst);
 
-/// The moment in UTC, as SQL writes it; the date or the time alone where there is no more.
+/// Parses a string and formats the result in UTC as SQL does; only the date or the time if that is all there is.
 fn read(text: &str, order: Option<DateOrder>) -> Result<String, Doubt> {
     let Moment { days, clock, offset } = parse(text.as_bytes(), order)?;
     let Some(days) = days else {
@@ -23,7 +23,7 @@ fn read(text: &str, order: Option<DateOrder>) -> Result<String, Doubt> {
 }
 
 #[test]
-fn a_day_is_read_in_every_form_or_doubted() {
+fn date_is_parsed_in_every_format_or_rejected_as_ambiguous() {
     let day = || Ok("2026-03-14".to_string());
     let ambiguous = || Ok("2026-02-01".to_string());
     for (text, order, expected) in [
@@ -46,7 +46,7 @@ fn a_day_is_read_in_every_form_or_doubted() {
         ("2026-Mar-14", None, day()),
         ("20260314", None, day()),
         ("02/02/2026", None, Ok("2026-02-02".into())),
-        // Two days, unless somebody says which.
+        // Ambiguous, unless an order is configured.
         ("01/02/2026", None, Err(Doubt::Order)),
         ("1-2-2026", None, Err(Doubt::Order)),
         ("01/02/2026", DAY, ambiguous()),
@@ -57,7 +57,7 @@ fn a_day_is_read_in_every_form_or_doubted() {
         ("01/02/26", None, Err(Doubt::Order)),
         ("26/03/14", None, Err(Doubt::Order)),
         ("14/03/69", DAY, Ok("1969-03-14".into())),
-        // Against the order that is given, or that points give.
+        // These contradict the configured order, or the order that dots imply.
         ("14/03/2026", MONTH, Err(Doubt::Order)),
         ("03.14.2026", None, Err(Doubt::Order)),
         ("03.14.2026", MONTH, day()),
@@ -78,7 +78,7 @@ fn a_day_is_read_in_every_form_or_doubted() {
 }
 
 #[test]
-fn a_time_behind_a_day_is_read_in_every_form() {
+fn time_after_a_date_is_parsed_in_every_format() {
     for text in [
         "2026-03-14 07:00:00",
         "2026-03-14 07:00:00,000",
@@ -132,7 +132,7 @@ fn a_time_behind_a_day_is_read_in_every_form() {
 }
 
 #[test]
-fn random_moments_are_read_as_chrono_wrote_them_or_doubted() {
+fn random_times_from_chrono_are_parsed_correctly_or_rejected() {
     let mut rng = SmallRng::seed_from_u64(5);
     for _ in 0..20_000 {
         let seconds = rng.random_range(0..4_102_444_800);
@@ -151,7 +151,7 @@ fn random_moments_are_read_as_chrono_wrote_them_or_doubted() {
             let text = utc.format(form).to_string();
             assert_eq!(read(&text, order), Ok(utc.to_string()), "{text}");
         }
-        // Without an order: the right day, or a doubt.
+        // Without an order, the result is the right day or an ambiguity error.
         let whole = utc.with_nanosecond(0).expect("a second has it");
         for form in ["%d/%m/%Y %H:%M:%S", "%m/%d/%Y %H:%M:%S", "%m/%d/%y %H:%M:%S", "%d-%m-%Y %H:%M:%S"] {
             if form.contains("%y") && whole.year() >= 2000 + CENTURY_TURNS as i32 {

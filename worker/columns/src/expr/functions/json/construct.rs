@@ -1,7 +1,8 @@
 //! The functions that write JSON: JSON_OBJECT, JSON_ARRAY, JSON_STRING, JSON, and the last step of JSON_ARRAYAGG and
 //! JSON_OBJECTAGG.
 //!
-//! Values look as Flink's do: numbers as Java's BigDecimal writes them, times in ISO 8601, bytes in base 64, and fields in the
+//! Values are formatted as in Flink: numbers as Java's BigDecimal writes them, times in ISO 8601, bytes in base 64, and
+//! fields in the
 //! order of their names.
 
 use super::document::{self, write_number, write_text};
@@ -37,7 +38,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &Literals)
             if text.trim().is_empty() {
                 return Ok(false);
             }
-            let value = document::read(text).ok_or_else(|| format!("{} is no JSON", super::excerpt(text)))?;
+            let value = document::read(text).ok_or_else(|| format!("{} is not JSON", super::excerpt(text)))?;
             document::write_sorted(value, out);
             Ok(true)
         })),
@@ -64,14 +65,14 @@ fn is_null(column: &ArrayRef, row: usize) -> bool {
     column.is_null(row) || *column.data_type() == arrow_schema::DataType::Null
 }
 
-/// The texts of a list; none where it is NULL.
+/// The strings of a list; empty if the list is NULL.
 fn items(lists: &ListArray, row: usize) -> impl Iterator<Item = Option<&str>> {
     let (offsets, texts) = (lists.value_offsets(), lists.values().as_string_opt::<i32>());
     let places = if lists.is_valid(row) { offsets[row] as usize..offsets[row + 1] as usize } else { 0..0 };
     places.map(move |at| texts.filter(|texts| texts.is_valid(at)).map(|texts| texts.value(at)))
 }
 
-/// One object of objects with one field each.
+/// Merges single-field objects into one object.
 fn merged<'a>(objects: impl Iterator<Item = &'a str>, out: &mut Vec<u8>) -> Result<(), String> {
     let mut fields = Vec::new();
     for object in objects {
@@ -88,7 +89,7 @@ fn merged<'a>(objects: impl Iterator<Item = &'a str>, out: &mut Vec<u8>) -> Resu
     }
     fields.sort_by(|(a, _), (b, _)| document::compare(a, b));
     if let Some(twice) = fields.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-        return Err(format!("JSON_OBJECTAGG has key '{}' twice; expected are keys that come once", twice[0].0));
+        return Err(format!("JSON_OBJECTAGG has key '{}' twice; expected unique keys", twice[0].0));
     }
     out.push(b'{');
     write_joined(out, ",", fields, |(_, field), out| out.extend_from_slice(field.as_bytes()));
@@ -96,14 +97,14 @@ fn merged<'a>(objects: impl Iterator<Item = &'a str>, out: &mut Vec<u8>) -> Resu
     Ok(())
 }
 
-/// A value of JSON_OBJECT or JSON_ARRAY.
+/// A value argument of JSON_OBJECT or JSON_ARRAY.
 enum Part {
-    /// A JSON text, which stands there as it is.
+    /// A JSON string, which is embedded unchanged.
     Json,
     Value(Form),
 }
 
-/// The mode, and the values at these places.
+/// Returns whether the mode is ABSENT, and how to write the arguments at these positions.
 fn parts(
     types: &[DataType],
     literals: &Literals,
@@ -118,7 +119,7 @@ fn parts(
     Ok((mode == "ABSENT", places.enumerate().map(part).collect::<Result<_, String>>()?))
 }
 
-/// Writes the value of a row. False: there is none.
+/// Writes a row's value. Returns false if it is NULL and is omitted.
 fn put(part: &Part, column: &ArrayRef, row: usize, absent: bool, scratch: &mut Vec<u8>, out: &mut Vec<u8>) -> bool {
     match part {
         _ if is_null(column, row) => {
@@ -151,7 +152,7 @@ fn array(types: &[DataType], literals: &Literals) -> Result<Kernel, String> {
     }))
 }
 
-/// Ends a list whose items have each a comma behind them.
+/// Closes a list, removing the comma after its last item.
 fn close(out: &mut Vec<u8>, bracket: u8) {
     if out.last() == Some(&b',') {
         out.pop();
@@ -161,7 +162,7 @@ fn close(out: &mut Vec<u8>, bracket: u8) {
 
 fn object(types: &[DataType], literals: &Literals) -> Result<Kernel, String> {
     let (absent, parts) = parts(types, literals, (2..types.len()).step_by(2))?;
-    // Keys that are written as they are, each once, are sorted once.
+    // If all keys are distinct literals, sort them once in advance.
     let keys: Option<Vec<&str>> = (0..parts.len()).map(|field| literals.text(2 * field + 1)).collect();
     let sorted = keys.and_then(|keys| {
         let mut order: Vec<usize> = (0..keys.len()).collect();
@@ -187,7 +188,7 @@ fn object(types: &[DataType], literals: &Literals) -> Result<Kernel, String> {
             if let Some(sorted) = &sorted {
                 sorted.iter().for_each(|(place, key)| field(*place, key, out));
             } else {
-                // Of equal keys the last one counts that has a value.
+                // For duplicate keys, the last one with a value wins.
                 let mut fields = Vec::with_capacity(keys.len());
                 for (place, key) in keys.iter().enumerate() {
                     let key = key.get(row).ok_or("a key of JSON_OBJECT is NULL")?;
@@ -205,7 +206,7 @@ fn object(types: &[DataType], literals: &Literals) -> Result<Kernel, String> {
     }))
 }
 
-/// `"key":`
+/// Formats a key as `"key":`.
 fn quoted(key: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(key.len() + 3);
     write_text(key, &mut out);
@@ -213,12 +214,12 @@ fn quoted(key: &str) -> Vec<u8> {
     out
 }
 
-/// How the values of a type look.
+/// How the values of a type are written as JSON.
 enum Form {
     Null,
     /// TRUE and FALSE.
     Flag,
-    /// Whole numbers.
+    /// Integers.
     Whole(DataType, Write),
     Float32,
     Float64,
@@ -232,7 +233,7 @@ enum Form {
         write: Write,
         is_instant: bool,
     },
-    /// Each key with its colon, and where the field is.
+    /// For each field: its quoted key with the colon, its position, and its writer.
     Row(Vec<(Vec<u8>, usize, Form)>),
     Array(Box<Form>),
     Map(Box<Form>),
@@ -269,7 +270,7 @@ impl Form {
         })
     }
 
-    /// `scratch`: a buffer to use again.
+    /// Writes a row's value. `scratch` is a reusable buffer.
     fn write(&self, column: &ArrayRef, row: usize, scratch: &mut Vec<u8>, out: &mut Vec<u8>) {
         if is_null(column, row) {
             return out.extend_from_slice(b"null");
@@ -339,7 +340,7 @@ impl Form {
     }
 }
 
-/// What is no number is a string.
+/// Writes a float. NaN and the infinities are written as strings.
 fn float(value: f64, scratch: &mut Vec<u8>, out: &mut Vec<u8>) {
     write_float(scratch, value, false);
     let text = String::from_utf8_lossy(scratch);

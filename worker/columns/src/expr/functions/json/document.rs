@@ -1,5 +1,5 @@
-//! JSON texts, read only where a path leads: a value is a piece of the text until somebody asks what is in it. So numbers keep
-//! the digits that they are written with.
+//! Lazy JSON parsing along a path: a value stays a slice of the input until its contents are needed. So numbers keep
+//! their original digits.
 
 use crate::expr::value::write_joined;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Visitor};
@@ -7,10 +7,10 @@ use serde_json::value::RawValue;
 use std::cmp::Ordering;
 use std::fmt;
 
-/// Brackets inside one another; a text with more is no JSON, as to Flink one with a thousand.
+/// Maximum nesting depth. A deeper document counts as invalid JSON, as one with a thousand levels does in Flink.
 const LEVELS_MAX: usize = 128;
 
-/// The value of a text. None: it is no JSON.
+/// Parses a document. Returns `None` if it is not valid JSON.
 pub fn read(text: &str) -> Option<&RawValue> {
     let is_flat = text.len() <= 2 * LEVELS_MAX || levels(text) <= LEVELS_MAX;
     if is_flat { serde_json::from_str(text).ok() } else { None }
@@ -56,13 +56,12 @@ pub fn kind(value: &RawValue) -> Kind {
     }
 }
 
-/// The items of a list; none of anything else.
+/// The items of an array; empty for any other value.
 pub fn items(list: &RawValue) -> Vec<&RawValue> {
     serde_json::from_str(list.get()).unwrap_or_default()
 }
 
-/// The fields of an object in their order; none of anything else. Of two with one name the first gives the place and the last the
-/// value.
+/// The fields of an object in order; empty for any other value. A duplicate name keeps its first position and its last value.
 pub fn fields(object: &RawValue) -> Vec<(String, &RawValue)> {
     let mut fields = pairs(object);
     let mut at = 1;
@@ -75,7 +74,7 @@ pub fn fields(object: &RawValue) -> Vec<(String, &RawValue)> {
     fields
 }
 
-/// The fields of an object as they are written; none of anything else.
+/// The fields of an object as written, including duplicates; empty for any other value.
 pub fn pairs(object: &RawValue) -> Vec<(String, &RawValue)> {
     serde_json::Deserializer::from_str(object.get()).deserialize_map(Fields).unwrap_or_default()
 }
@@ -85,7 +84,7 @@ pub fn field<'a>(object: &'a RawValue, name: &str) -> Option<&'a RawValue> {
     serde_json::Deserializer::from_str(object.get()).deserialize_map(Field(name)).ok().flatten()
 }
 
-/// What a string says. None: it is no string.
+/// The unescaped contents of a JSON string. `None` for any other value.
 pub fn text(value: &RawValue) -> Option<String> {
     serde_json::from_str(value.get()).ok()
 }
@@ -129,7 +128,7 @@ impl<'de> Visitor<'de> for Field<'_> {
     }
 }
 
-/// Compares a name without a copy of it.
+/// Compares a key with a name without allocating.
 struct Is<'k>(&'k str);
 
 impl<'de> DeserializeSeed<'de> for Is<'_> {
@@ -152,7 +151,7 @@ impl Visitor<'_> for Is<'_> {
     }
 }
 
-/// The text of a single value: a string as it is, a number as Java's BigDecimal writes it.
+/// Writes a scalar as text: a string without quotes, a number as Java's BigDecimal writes it.
 pub fn write_single(value: &RawValue, out: &mut Vec<u8>) {
     match kind(value) {
         Kind::Text => out.extend_from_slice(text(value).unwrap_or_default().as_bytes()),
@@ -161,17 +160,17 @@ pub fn write_single(value: &RawValue, out: &mut Vec<u8>) {
     }
 }
 
-/// A value without spaces.
+/// Writes a value without whitespace.
 pub fn write(value: &RawValue, out: &mut Vec<u8>) {
     put(value, false, out);
 }
 
-/// A value without spaces, the fields of its objects in the order of their names.
+/// Writes a value without whitespace, with object fields sorted by name.
 pub fn write_sorted(value: &RawValue, out: &mut Vec<u8>) {
     put(value, true, out);
 }
 
-/// As Java compares strings: by units of UTF-16.
+/// Compares strings as Java does, by UTF-16 code units.
 pub fn compare(a: &str, b: &str) -> Ordering {
     a.encode_utf16().cmp(b.encode_utf16())
 }
@@ -202,7 +201,7 @@ fn put(value: &RawValue, sorted: bool, out: &mut Vec<u8>) {
     }
 }
 
-/// A text as a JSON string, escaped as little as possible, with Java's upper-case digits.
+/// Writes a JSON string with minimal escaping, using upper-case hexadecimal digits as Java does.
 pub fn write_text(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
     for byte in text.bytes() {
@@ -221,8 +220,8 @@ pub fn write_text(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
-/// As Java's BigInteger and BigDecimal do: whole numbers as they are, others with all their digits, and with an exponent where
-/// the number had one that a point cannot show.
+/// Writes a number as Java's BigInteger and BigDecimal do: integers unchanged, others with all their digits, and with
+/// an exponent where plain notation cannot represent the scale.
 pub fn write_number(number: &str, out: &mut Vec<u8>) {
     let (sign, digits) = number.strip_prefix('-').map_or(("", number), |digits| ("-", digits));
     let (mantissa, exponent) = digits.split_once(['e', 'E']).unwrap_or((digits, ""));
@@ -287,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_of_two_equal_names_counts_where_the_first_stands() {
+    fn duplicate_name_keeps_first_position_and_last_value() {
         let object = read(r#" {"a" : 1, "b":[ 2 , {}], "a":"\u00e9"} "#).expect("JSON");
         assert_eq!(field(object, "a").map(RawValue::get), Some(r#""\u00e9""#));
         let mut out = Vec::new();
@@ -296,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_json_or_too_deep_is_nothing() {
+    fn invalid_or_too_deep_json_is_none() {
         let nested = |levels: usize| "[".repeat(levels) + &"]".repeat(levels);
         for text in ["", "{", "[1,]", "NaN", "1 2", "{a:1}", &nested(LEVELS_MAX + 1)] {
             assert!(read(text).is_none(), "{text}");

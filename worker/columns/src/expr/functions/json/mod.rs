@@ -1,7 +1,8 @@
-//! JSON_VALUE, JSON_QUERY, JSON_EXISTS, IS JSON, JSON_QUOTE and JSON_UNQUOTE; what writes JSON is in `construct.rs`.
+//! JSON_VALUE, JSON_QUERY, JSON_EXISTS, IS JSON, JSON_QUOTE and JSON_UNQUOTE. The functions that build JSON are in
+//! `construct.rs`.
 //!
-//! A path without a mode is strict, as in Flink: what is not there, and what is no JSON, is an error, and `ON ERROR` says what
-//! becomes of it. To a lax path it is empty.
+//! A path without a mode is strict, as in Flink: a missing value or invalid JSON is an error, which `ON ERROR` handles.
+//! With a lax path, the result is empty instead.
 
 mod construct;
 mod document;
@@ -32,13 +33,13 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &Literals)
     }
 }
 
-/// What a path finds that its function does not want.
+/// Why a path found no usable value: selects the ON EMPTY or the ON ERROR clause.
 enum Miss {
     Empty,
     Wrong,
 }
 
-/// What there is for a function that takes a value or what `fits`.
+/// Looks up the single value at `path`, which must be of a kind that `fits` accepts.
 fn looked_up<'a>(text: &'a str, path: &Path, fits: fn(Kind) -> bool) -> Result<&'a RawValue, Miss> {
     let miss = || if path.is_lax { Miss::Empty } else { Miss::Wrong };
     let document = document::read(text).ok_or_else(miss)?;
@@ -52,7 +53,7 @@ fn is_single(kind: Kind) -> bool {
     matches!(kind, Kind::Text | Kind::Number | Kind::Flag)
 }
 
-/// A word of a clause, which the planner has written as the argument at this place.
+/// The keyword of a clause, which the planner passes as the argument at position `at`.
 fn word<'a>(args: &'a [Value], at: usize, row: usize, default: &'static str) -> &'a str {
     args.get(at).and_then(|words| words.texts().get(row)).unwrap_or(default)
 }
@@ -156,7 +157,7 @@ fn exists(literals: &Literals) -> Result<Kernel, String> {
             let path_of_row = prepared.of(path)?;
             let found = document::read(text).map_or(Found::Nothing, |document| path_of_row.find(document));
             match found {
-                // To Flink a null is nothing.
+                // Flink treats a JSON null as not existing.
                 Found::One(value) => out.append_value(document::kind(value) != Kind::Null),
                 Found::Many(_) => out.append_value(true),
                 Found::Nothing if path_of_row.is_lax => out.append_value(false),
@@ -185,7 +186,7 @@ fn is_json(args: &[Value], rows: usize) -> Result<ArrayRef, String> {
     Ok(Arc::new((0..rows).map(|row| Some(is_json(row))).collect::<BooleanArray>()))
 }
 
-/// As a JSON string of ASCII characters.
+/// Quotes a string as JSON, using only ASCII characters.
 fn quoted(text: &str) -> String {
     let mut out = String::from("\"");
     for unit in text.encode_utf16() {
@@ -206,12 +207,12 @@ fn quoted(text: &str) -> String {
     out
 }
 
-/// What a JSON string says; anything else as it is.
+/// Unquotes a JSON string. Any other input is returned unchanged.
 fn unquoted(text: &str) -> String {
     if text.starts_with('"') { serde_json::from_str(text).unwrap_or_else(|_| text.into()) } else { text.into() }
 }
 
-/// For messages.
+/// Shortens a string for an error message.
 fn excerpt(text: &str) -> String {
     const CHARS_MAX: usize = 80;
     let cut: String = text.chars().take(CHARS_MAX).collect();

@@ -1,17 +1,17 @@
-//! JSON paths as Flink takes them: `$.key.other[0]['quoted key'][*]`, `$..key` and `$.list[?(@.n > 1)]`, with `lax` or `strict`
-//! before them.
+//! JSON paths as Flink accepts them: `$.key.other[0]['quoted key'][*]`, `$..key` and `$.list[?(@.n > 1)]`, optionally
+//! preceded by `lax` or `strict`.
 
 use super::document::{self, Kind};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use std::cmp::Ordering;
 
-/// Brackets inside one another in a filter.
+/// Maximum nesting depth of a filter.
 const LEVELS_MAX: usize = 20;
 
 #[derive(Debug)]
 pub struct Path {
-    /// What is not there is empty, not wrong.
+    /// In lax mode a missing value is empty rather than an error.
     pub is_lax: bool,
     steps: Vec<Step>,
 }
@@ -19,13 +19,13 @@ pub struct Path {
 #[derive(Debug)]
 enum Step {
     Key(String),
-    /// From the end if it is negative.
+    /// An array index, counted from the end if it is negative.
     Index(i64),
     /// All items or fields.
     Each,
-    /// The value itself and all below it.
+    /// The value itself and all its descendants.
     Below,
-    /// The items for which this holds.
+    /// The items that pass this filter.
     Where(Test),
 }
 
@@ -34,19 +34,19 @@ enum Test {
     All(Vec<Test>),
     Any(Vec<Test>),
     Not(Box<Test>),
-    /// Something is there.
+    /// The path matches a value.
     Exists(Vec<Step>),
     Compare(Vec<Step>, Comparison, Value),
 }
 
 type Comparison = fn(Option<Ordering>) -> bool;
 
-/// What a path leads to.
+/// The result of evaluating a JSON path.
 #[derive(Debug)]
 pub enum Found<'a> {
     Nothing,
     One(&'a RawValue),
-    /// The path may lead to several values, and has led to these.
+    /// The matches of a path that can match several values.
     Many(Vec<&'a RawValue>),
 }
 
@@ -91,7 +91,7 @@ fn find<'a>(steps: &[Step], document: &'a RawValue) -> Found<'a> {
 }
 
 impl Step {
-    /// Where a step to one value leads.
+    /// Applies a step that selects a single value.
     fn of<'a>(&self, at: &'a RawValue) -> Option<&'a RawValue> {
         match self {
             Step::Key(key) => document::field(at, key),
@@ -153,7 +153,7 @@ impl Test {
     }
 }
 
-/// None: they are of different kinds.
+/// Compares two JSON values. `None` if they are not comparable.
 fn compare(a: &Value, b: &Value) -> Option<Ordering> {
     match (a, b) {
         (Value::Number(a), Value::Number(b)) => a.as_f64()?.partial_cmp(&b.as_f64()?),
@@ -171,7 +171,7 @@ const COMPARISONS: [(&str, Comparison); 6] = [
     (">", |order| order == Some(Ordering::Greater)),
 ];
 
-/// Steps and what follows them. `ends`: what ends a name behind a dot.
+/// Parses steps and returns the remaining input. `ends` holds the characters that end a name after a dot.
 fn steps<'t>(mut rest: &'t str, ends: &[char], levels: usize) -> Option<(Vec<Step>, &'t str)> {
     let mut steps = Vec::new();
     loop {
@@ -204,7 +204,7 @@ fn steps<'t>(mut rest: &'t str, ends: &[char], levels: usize) -> Option<(Vec<Ste
     }
 }
 
-/// What stands in `[…]`, and what follows.
+/// Parses the contents of `[…]` and returns the remaining input.
 fn bracket(text: &str, levels: usize) -> Option<(Step, &str)> {
     if let Some(after) = text.strip_prefix('*') {
         return Some((Step::Each, after));
@@ -220,7 +220,7 @@ fn bracket(text: &str, levels: usize) -> Option<(Step, &str)> {
     Some((Step::Index(index.trim().parse().ok()?), after))
 }
 
-/// A text in quotes of either kind, and what follows.
+/// Parses a single- or double-quoted string and returns the remaining input.
 fn quoted(text: &str) -> Option<(String, &str)> {
     let quote = text.chars().next().filter(|c| matches!(c, '\'' | '"'))?;
     let (mut inside, mut is_escaped) = (String::new(), false);
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_path_is_refused() {
+    fn invalid_paths_are_refused() {
         let deep = format!("$[?({}@.a{})]", "(".repeat(100_000), ")".repeat(100_000));
         for path in ["", "a.b", "$a", "$.", "$[", "$[x]", "$['a]", "$[?(@.a >)]", "$[?(a)]", "$[?(@.a > 1]", &deep] {
             let error = Path::parse(path).expect_err(path);

@@ -1,7 +1,7 @@
-//! PARSE_JSON, and access to what is in its result: `v['key']`, `v[1]`.
+//! PARSE_JSON, and element access on its result: `v['key']`, `v[1]`.
 //!
-//! A VARIANT is its JSON text in one form, so that equal values are equal texts: fields in the order of their names, decimals
-//! without zeros at their end, and numbers with an exponent as doubles.
+//! A VARIANT is stored as canonical JSON, so that equal values are equal strings: fields are sorted by name, decimals
+//! have no trailing zeros, and numbers with an exponent are doubles.
 
 use super::document::{self, Kind};
 use crate::expr::cast::text::write_float;
@@ -10,10 +10,10 @@ use arrow_array::BooleanArray;
 use ef_proto::schema::DataType;
 use serde_json::value::RawValue;
 
-/// What a decimal of Flink holds.
+/// Maximum precision of a Flink decimal.
 const DIGITS_MAX: usize = 38;
 
-/// `lenient`: what is no JSON is NULL.
+/// The kernel of PARSE_JSON. With `lenient`, invalid JSON gives NULL.
 pub(super) fn parse(lenient: bool) -> Kernel {
     Box::new(move |args, rows| {
         let texts = args[0].texts();
@@ -25,13 +25,13 @@ pub(super) fn parse(lenient: bool) -> Kernel {
             };
             let written = match document::read(text) {
                 Some(value) => write(value, allows_repeated, out),
-                None => Err("it is no JSON".into()),
+                None => Err("it is not JSON".into()),
             };
             match written {
                 Ok(()) => Ok(true),
                 Err(_) if lenient => Ok(false),
                 Err(why) => {
-                    Err(format!("PARSE_JSON of {}: {why}; TRY_PARSE_JSON makes a NULL of it", super::excerpt(text)))
+                    Err(format!("PARSE_JSON of {}: {why}; TRY_PARSE_JSON returns NULL instead", super::excerpt(text)))
                 }
             }
         })
@@ -54,7 +54,7 @@ fn write(value: &RawValue, allows_repeated: bool, out: &mut Vec<u8>) -> Result<(
             out.push(b'{');
             let mut is_first = true;
             for (at, (name, value)) in fields.iter().enumerate() {
-                // The last of equal names counts.
+                // For duplicate names, the last one wins.
                 if fields.get(at + 1).is_some_and(|(next, _)| next == name) {
                     if !allows_repeated {
                         return Err(format!("key '{name}' is there twice"));
@@ -87,7 +87,7 @@ fn number(text: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(if text == "-0" { "0" } else { text }.as_bytes());
 }
 
-/// A field by its name, or an item by its place from 1; NULL where there is none.
+/// Returns a field by name, or an item by its 1-based position; NULL if there is none.
 pub(crate) fn element(key: &DataType) -> Kernel {
     let key = key.clone();
     Box::new(move |args, rows| {
@@ -96,7 +96,7 @@ pub(crate) fn element(key: &DataType) -> Kernel {
             (if key == DataType::String { Some(args[1].texts()) } else { None }, Longs::of(&args[1], &key));
         build_texts(rows, |row, out| {
             let Some(text) = texts.get(row) else { return Ok(false) };
-            let value = document::read(text).ok_or_else(|| format!("{} is no JSON", super::excerpt(text)))?;
+            let value = document::read(text).ok_or_else(|| format!("{} is not JSON", super::excerpt(text)))?;
             let kind = document::kind(value);
             let found = match (&names, &places) {
                 (Some(names), _) if kind == Kind::Object => {

@@ -1,4 +1,4 @@
-//! MD5 and SHA-2 of texts and bytes, and the hexadecimal digits in which SQL shows them.
+//! MD5 and SHA-2 of strings and bytes, and their hexadecimal form.
 
 use crate::expr::value::{Kernel, Value, build_texts};
 use arrow_array::builder::BinaryBuilder;
@@ -8,7 +8,7 @@ use md5::Md5;
 use sha2::Digest;
 use std::sync::Arc;
 
-/// Appends what it makes of the bytes.
+/// A function that appends the digest or encoding of the bytes.
 pub(crate) type Hash = fn(&[u8], &mut Vec<u8>);
 
 pub(super) fn hash<D: Digest>(bytes: &[u8], out: &mut Vec<u8>) {
@@ -46,7 +46,7 @@ fn texts(write: Hash) -> Kernel {
     })
 }
 
-/// The bytes of a column of texts, of bytes or of bare NULLs; nothing is copied.
+/// Views a column of strings, bytes or untyped NULLs as bytes, without copying.
 fn binary(value: &Value, rows: usize) -> BinaryArray {
     let array = value.array();
     match (array.as_string_opt::<i32>(), array.as_binary_opt::<i32>()) {

@@ -1,7 +1,7 @@
 //! The functions that plans call by DataFusion's names, with DataFusion's results, in every build. The planner types them and
 //! folds their constants with DataFusion's library, so both must agree: `expr/tests/standard.rs` compares them.
 //!
-//! A call in a form that the planner does not make, such as `encode(x, 'base64')`, is left to the library.
+//! A call in a form that the planner does not generate, such as `encode(x, 'base64')`, is left to the library.
 
 mod digests;
 mod numbers;
@@ -17,7 +17,7 @@ use sha2::{Sha224, Sha256, Sha384, Sha512};
 
 #[derive(Clone, Copy)]
 pub(crate) enum Function {
-    /// From the least to the greatest number of texts, to a text.
+    /// A function from strings to a string, with its minimum and maximum number of arguments.
     Text(usize, usize, texts::Write),
     Upper,
     Lower,
@@ -86,7 +86,7 @@ pub(super) fn by_name(name: &str) -> Option<Function> {
     FUNCTIONS.iter().find(|(known, _)| *known == name).map(|(_, function)| *function)
 }
 
-/// The call of `name`. None: there is no kernel here for this name and these types.
+/// Compiles a call of `name`. Returns `None` if there is no kernel here for this name and these types.
 pub(crate) fn compile(
     name: &str,
     args: &[Expr],
@@ -112,7 +112,7 @@ fn cast(name: &str, arg: &Expr, to: &DataType, node: &mut dyn FnMut(&Expr) -> Re
     Ok(Node::Apply { kernel, args: vec![node(arg)?], text: arg.to_string(), pure: true })
 }
 
-/// The kernel, and the types in which it reads its arguments. Not a part of [`compile`], whose frame must stay small.
+/// Returns the kernel and its argument types. Separate from [`compile`], whose stack frame must stay small.
 #[inline(never)]
 fn kernel(function: Function, args: &[Expr], ty: &DataType) -> Option<(Kernel, Vec<DataType>)> {
     use DataType as T;

@@ -1,4 +1,4 @@
-//! Functions of floats, which calculate a FLOAT in single precision, and RAND and UUID, which have no seed.
+//! Float functions, which compute a FLOAT in single precision, and the unseeded RAND and UUID.
 
 use super::digests::write_digits;
 use crate::expr::arithmetic::map;
@@ -31,8 +31,8 @@ pub(super) fn pi() -> Kernel {
     Box::new(|_, rows| Ok(Arc::new(Float64Array::from(vec![std::f64::consts::PI; rows]))))
 }
 
-/// Random bits: the keyed hash of a counter. The standard library has the key from the operating system, and gives each
-/// `RandomState` another one.
+/// A random bit generator: the keyed hash of a counter. The standard library gets the key from the operating system,
+/// and varies it for each `RandomState`.
 #[derive(Default)]
 struct Chance {
     key: RandomState,
@@ -45,7 +45,7 @@ impl Chance {
     }
 }
 
-/// From 0 to below 1.
+/// RAND without a seed: a double in `[0, 1)`.
 pub(super) fn random() -> Kernel {
     let chance = Chance::default();
     Box::new(move |_, rows| {

@@ -1,4 +1,4 @@
-//! Functions of texts. A NULL argument gives NULL; positions count characters; cases are Unicode's, without a locale.
+//! String functions. A NULL argument gives NULL; positions count characters; case conversion follows Unicode, without a locale.
 
 use crate::expr::value::{Kernel, Value, build, build_texts};
 use arrow_array::cast::AsArray;
@@ -9,7 +9,7 @@ use ef_proto::schema::DataType;
 use memchr::memmem::Finder;
 use std::sync::Arc;
 
-/// Appends the result for the arguments of one row, of which there are one to three.
+/// A function that appends the result for one row's one to three string arguments.
 pub(crate) type Write = fn(&[&str], &mut Vec<u8>);
 
 pub(super) fn kernel(write: Write) -> Kernel {
@@ -27,7 +27,7 @@ pub(super) fn kernel(write: Write) -> Kernel {
     })
 }
 
-/// UPPER and LOWER. A column of ASCII is changed in one piece, because its texts keep their lengths.
+/// UPPER and LOWER. An all-ASCII column is converted in one pass, because its strings keep their lengths.
 pub(super) fn cased(ascii: fn(&mut [u8]), write: Write) -> Kernel {
     let by_rows = kernel(write);
     Box::new(move |args, rows| {
@@ -80,7 +80,7 @@ pub(super) fn capitalize(args: &[&str], out: &mut Vec<u8>) {
     }
 }
 
-/// An empty text is found nowhere.
+/// REPLACE. An empty search string matches nowhere.
 pub(super) fn replace(args: &[&str], out: &mut Vec<u8>) {
     let (text, old, new) = (args[0].as_bytes(), args[1].as_bytes(), args[2].as_bytes());
     let mut rest = text;
@@ -98,7 +98,8 @@ pub(super) fn reverse(args: &[&str], out: &mut Vec<u8>) {
     args[0].chars().rev().for_each(|c| push(c, out));
 }
 
-/// The first place of a character in the second argument counts; one without a partner in the third is removed.
+/// TRANSLATE. A character's first position in the second argument applies; if the third has no counterpart, the
+/// character is removed.
 pub(super) fn translate(args: &[&str], out: &mut Vec<u8>) {
     let (from, to) = (args[1], args[2]);
     let is_ascii = from.is_ascii() && to.is_ascii();

@@ -1,4 +1,4 @@
-//! Random values, columns and batches: ordinary ones, and the ones that break things.
+//! Random values, columns and batches, including edge cases.
 
 use super::super::column;
 use arrow_array::builder::{Int64Builder, MapBuilder, MapFieldNames, StringBuilder};
@@ -23,7 +23,7 @@ const fn dec(precision: u8, scale: i8) -> DataType {
     DataType::Decimal { precision, scale }
 }
 
-/// The types that have an order and no parts.
+/// The scalar types that can be ordered.
 pub fn plain_types() -> Vec<DataType> {
     use DataType as T;
     let mut types =
@@ -59,8 +59,8 @@ pub fn schema() -> Schema {
     Schema::new(fields.map(|(i, ty)| Field::new(format!("c{i}"), ty.clone(), true)).collect())
 }
 
-/// `rows` rows of random columns, each with its own share of NULLs (which have values under them); every other batch
-/// is cut out of a larger one.
+/// A batch of `rows` random rows. Each column has its own share of NULLs, with values under them; every other batch is
+/// a slice of a larger one.
 pub fn batch(rng: &mut SmallRng, rows: usize) -> RecordBatch {
     let schema = schema();
     let offset = if rng.random() { rng.random_range(1..100) } else { 0 };
@@ -150,7 +150,7 @@ fn double(rng: &mut SmallRng) -> f64 {
     }
 }
 
-/// A text: one that means something to a cast or a pattern, or a few letters of several lengths in UTF-8.
+/// A random string: one that matters to a cast or a pattern, or a few letters with different UTF-8 lengths.
 fn string(rng: &mut SmallRng) -> String {
     const TEXTS: [&str; 40] = [
         "",
@@ -225,7 +225,7 @@ fn string(rng: &mut SmallRng) -> String {
 /// A random value of the type, never NULL at the top.
 pub fn scalar(rng: &mut SmallRng, ty: &DataType) -> Scalar {
     const DAY: i64 = 86_400_000;
-    // Years -8999 to 9000: what is added to them stays within the years that chrono and the patterns know.
+    // Years -8999 to 9000, so that results of additions stay in the range that chrono and the patterns support.
     const DAYS: std::ops::Range<i64> = -4_006_000..2_567_000;
     match ty {
         DataType::Boolean => Scalar::Boolean(rng.random()),

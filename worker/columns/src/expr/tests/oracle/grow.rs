@@ -1,4 +1,4 @@
-//! Random typed trees, of everything that the evaluator can do and DataFusion (or a rule) can confirm.
+//! Generates random typed trees of everything that the evaluator supports and that DataFusion (or a rule) can confirm.
 
 use super::data::{self, DECIMALS, TIMESTAMPS};
 use crate::expr::cast;
@@ -102,7 +102,7 @@ impl Grower<'_> {
         if from == *ty {
             return input;
         }
-        // Rule: a CAST makes something of a number that does not fit; `casts` says what.
+        // Rule: a CAST does not fail on numeric overflow; `casts` tests the results.
         let safe = safe || ty.is_numeric() && (from.is_numeric() || from == DataType::Boolean);
         kind(ExprKind::Cast { input: Box::new(input), safe }, ty.clone())
     }
@@ -187,7 +187,7 @@ impl Grower<'_> {
         }
     }
 
-    /// Items are leaves: whether an item that fails is evaluated after one that matches is left open.
+    /// Items are leaves, because it is unspecified whether a failing item is evaluated after a match.
     fn in_list(&mut self, ty: &DataType, d: usize) -> Expr {
         let input = Box::new(self.expr(ty, d));
         let fixed = self.rng.random::<bool>();
@@ -355,7 +355,7 @@ impl Grower<'_> {
                 let op = self.pick(&[BinaryOp::Add, BinaryOp::Sub]);
                 let mut interval = self.expr(&DataType::Interval, d.min(1));
                 if *ty == DataType::Date {
-                    // Whole days: what a date makes of hours is the planner's to decide.
+                    // Use whole days: the planner decides how hours apply to a date.
                     let Scalar::Interval { months, days, .. } = data::scalar(self.rng, &DataType::Interval) else {
                         unreachable!("the type is INTERVAL")
                     };

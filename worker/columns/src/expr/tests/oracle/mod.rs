@@ -1,6 +1,6 @@
-//! The evaluator against DataFusion's: random typed trees over random batches must agree value by value and error by
-//! error. Where EdgeFlow follows Flink instead, `translate` and `rules` say so, one rule a difference. A failure is
-//! reported as the smallest part of the tree that disagrees, with the seed.
+//! Compares the evaluator with DataFusion's: random typed trees over random batches must agree on every value and
+//! error. Where EdgeFlow follows Flink instead, `translate` and `rules` have one rule per difference. A failure reports
+//! the smallest disagreeing subtree, with the seed.
 
 mod data;
 mod grow;
@@ -26,7 +26,7 @@ fn edgeflow(expr: &Expr, batch: &RecordBatch) -> Result<ArrayRef> {
     Program::compile(expr, &data::schema())?.evaluate(batch, &EvalContext::default())
 }
 
-/// What DataFusion makes of the rows: a column, or by rows where at least one of them fails.
+/// DataFusion's result: a column, or per-row results if at least one row fails.
 enum Expected {
     Column(ArrayRef),
     Rows(Vec<std::result::Result<ArrayRef, String>>),
@@ -45,12 +45,12 @@ fn expected(expr: &Expr, batch: &RecordBatch) -> Expected {
     }
     match evaluate(batch) {
         Ok(array) => Expected::Column(array),
-        // A row alone neither fails for its neighbours nor is it spared because of them.
+        // Evaluate each row alone, so that other rows neither cause nor hide its error.
         Err(_) => Expected::Rows((0..batch.num_rows()).map(|row| evaluate(&batch.slice(row, 1))).collect()),
     }
 }
 
-/// NaNs are one value here, whatever their bits.
+/// Normalizes all NaNs to the same bits.
 fn one_nan(array: &ArrayRef) -> ArrayRef {
     match array.data_type() {
         arrow_schema::DataType::Float32 => {
@@ -79,7 +79,7 @@ fn same(ours: &ArrayRef, theirs: &ArrayRef) -> std::result::Result<(), String> {
     Err(format!("row {row}: {:?}, expected {:?}", ours.slice(row, 1), theirs.slice(row, 1)))
 }
 
-/// Says how the subject disagrees with DataFusion over the batch; the number of rows that failed in both otherwise.
+/// Compares the subject with DataFusion on the batch. Returns the disagreement, or the numbers of agreeing values and failures.
 fn compare(subject: Subject, expr: &Expr, batch: &RecordBatch) -> std::result::Result<Agreement, String> {
     let ours = subject(expr, batch);
     match expected(expr, batch) {
@@ -150,7 +150,7 @@ struct Tally {
     seen: BTreeSet<String>,
 }
 
-/// `trees` trees over a batch of `rows` rows, all of it from the seed.
+/// Checks `trees` random trees on a batch of `rows` rows, all derived from the seed.
 fn campaign(
     subject: Subject,
     seed: u64,
@@ -163,7 +163,7 @@ fn campaign(
     let batch = data::batch(&mut rng, rows);
     let types = data::all_types();
     for tree in 0..trees {
-        // Every fourth tree is a condition: most operators make one.
+        // Every fourth tree is a condition, because most operators return BOOLEAN.
         let ty = if tree % 4 == 0 { &DataType::Boolean } else { &types[(seed as usize + tree) % types.len()] };
         let depth = rng.random_range(1..=4);
         let expr = grow::Grower { rng: &mut rng, schema: &schema }.expr(ty, depth);
@@ -199,14 +199,14 @@ fn random_trees_agree_with_datafusion() {
         let rows = [64, 17, 1, 65, 0, 3, 40, 64][seed as usize % 8];
         campaign(&edgeflow, seed, rows, 60, &mut tally).unwrap_or_else(|found| panic!("{found}"));
     }
-    // The trees are worth something only if they meet everything, values and errors.
+    // Check that the trees cover every operator, with both values and errors.
     for name in [
         "+", "-", "*", "/", "%", "=", "<=", "AND", "OR", "||", "&", "<<", "Negate", "IsNull", "CASE", "IN", "LIKE",
         "field",
     ] {
         assert!(tally.seen.contains(name), "no value of {name} was compared");
     }
-    // The others have no like in DataFusion; `functions` has their values.
+    // The other functions have no DataFusion equivalent; `functions` tests their values.
     use Builtin::*;
     for function in [
         ToTimestampLtz,

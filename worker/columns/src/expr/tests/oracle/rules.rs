@@ -1,5 +1,5 @@
-//! The rules that need code of their own: row by row, plainly, and by other ways than the evaluator goes. Those of
-//! texts are in `texts`.
+//! Reference implementations of the rules that need their own code: simple, row by row, and independent of the
+//! evaluator's methods. The string rules are in `texts`.
 
 use super::translate::Physical;
 use arrow_array::cast::AsArray;
@@ -39,7 +39,7 @@ fn columns(
     Arc::new(ScalarFunctionExpr::new("rule", Arc::new(udf), args, field, Arc::new(ConfigOptions::default())))
 }
 
-/// A function of rows; NULL where any argument is NULL or the function says None.
+/// A row-wise function. NULL if any argument is NULL or the function returns `None`.
 pub(super) fn rows(
     args: Vec<Physical>,
     to: &Arrow,
@@ -187,7 +187,7 @@ fn interval(value: &ScalarValue) -> IntervalMonthDayNano {
     }
 }
 
-/// Rule: a TIME moves round the clock; DataFusion has no such operator.
+/// Rule: a TIME wraps around at midnight; DataFusion has no such operator.
 pub fn time_of_day(time: Physical, by: Physical, minus: bool) -> Physical {
     rows(vec![time, by], &Arrow::Time32(TimeUnit::Millisecond), move |row| {
         const DAY: i128 = 86_400_000_000_000;

@@ -1,4 +1,4 @@
-//! The rules of texts: how values print, which texts can be read as values, what stands in a pattern.
+//! Reference rules for strings: how values are formatted, which strings can be parsed, and pattern syntax.
 
 use super::rules::{integer, rows, text};
 use super::translate::Physical;
@@ -68,13 +68,13 @@ pub fn plain_float(input: Physical) -> Physical {
     })
 }
 
-/// Without the digits that no scale reaches: DataFusion reads only so many.
+/// Drops fractional digits beyond any scale, because DataFusion parses only a limited number.
 fn cut(text: String) -> String {
     let end = text.find('.').map_or(text.len(), |point| text.len().min(point + 31));
     text[..end].into()
 }
 
-/// `1.5e3` as `1500`.
+/// Rewrites `1.5e3` as `1500`.
 fn without_exponent(text: &str) -> String {
     let Some((mantissa, exponent)) = text.split_once(['e', 'E']) else { return cut(text.into()) };
     let (sign, mantissa) = match mantissa.strip_prefix('-') {
@@ -130,8 +130,8 @@ static MOMENT: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(&format!("^(?:{date}(?:$|[ Tt]))?(?:{clock}{zone})?$")).expect("a pattern")
 });
 
-/// The text as DataFusion reads it, or one that it cannot read: trimmed; an integer's fraction cut off; NaN and
-/// Infinity by these names only.
+/// Normalizes a string for DataFusion's parser, or makes it unparsable: trims it, truncates an integer's fraction, and
+/// accepts only these spellings of NaN and Infinity.
 pub fn readable(input: Physical, to: &DataType) -> Physical {
     let to = to.clone();
     texts(input, move |text| {
@@ -156,14 +156,14 @@ pub fn readable(input: Physical, to: &DataType) -> Physical {
     })
 }
 
-/// The ticks of a date, time or timestamp, as a text of digits; another text where it cannot be read. Dates and times
-/// need no leading zeros, any year will do.
+/// Converts a date, time or timestamp string to its ticks as digits, or to an unparsable string. Leading zeros are
+/// optional, and any year is accepted.
 pub fn ticks_of_text(input: Physical, to: &DataType) -> Physical {
     let to = to.clone();
     texts(input, move |text| ticks(text.trim(), &to).map_or("unreadable".into(), |ticks| ticks.to_string()))
 }
 
-/// A date without its day or month, or with anything behind a blank.
+/// Parses a date that may lack its day or month, ignoring anything after a space.
 fn loose_date(text: &str) -> Option<NaiveDate> {
     let parts: Vec<&str> = text.split(' ').next()?.split('-').collect();
     let digits = |part: &&str| (1..=4).contains(&part.len()) && part.bytes().all(|b| b.is_ascii_digit());
@@ -210,7 +210,7 @@ fn ticks(text: &str, to: &DataType) -> Option<i128> {
     let moment = date.and_time(clock).and_utc();
     let nanos = (moment.timestamp() as i128 - seconds) * 1_000_000_000 + moment.timestamp_subsec_nanos() as i128;
     match to {
-        // The date as it is written, whatever the zone.
+        // Use the date as written, regardless of the zone.
         DataType::Date => Some(date.signed_duration_since(NaiveDate::default()).num_days() as i128),
         DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => {
             Some(nanos.div_euclid(1_000_000 / unit.per_milli() as i128))
@@ -219,7 +219,7 @@ fn ticks(text: &str, to: &DataType) -> Option<i128> {
     }
 }
 
-/// Java's pattern in chrono's letters.
+/// Translates a Java pattern to chrono's format syntax.
 pub fn chrono_pattern(pattern: &Scalar) -> &'static str {
     let Scalar::String(pattern) = pattern else { unreachable!("patterns are texts") };
     match pattern.as_str() {

@@ -1,5 +1,5 @@
-//! A typed tree as DataFusion's physical expression. What DataFusion means the same is handed over as it is; where
-//! EdgeFlow differs on purpose, the translation says so in a comment that begins with "Rule".
+//! Translates a typed tree to a DataFusion physical expression. Operations with the same semantics are passed on
+//! unchanged; each intended difference has a comment that begins with "Rule".
 
 use super::{rules, texts};
 use arrow_schema::{DataType as Arrow, SchemaRef, TimeUnit};
@@ -43,7 +43,7 @@ fn when(condition: Physical, then: Physical, otherwise: Option<Physical>) -> Phy
     case(None, vec![(condition, then)], otherwise).expect("branches of one type")
 }
 
-/// Rule: minus the smallest integer wraps (Java); DataFusion wraps in columns and fails in literals.
+/// Rule: negating the smallest integer wraps (Java); DataFusion wraps in columns and fails in literals.
 fn negative(input: Physical, ty: &DataType) -> Physical {
     match ty {
         DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => {
@@ -151,7 +151,7 @@ impl Translator {
             ExprKind::Field { input, index } => {
                 let DataType::Row(fields) = &input.ty else { unreachable!("only rows have fields") };
                 let (row, name) = (self.expr(input), literal(fields[*index].name.as_str()));
-                // Rule: a field of a NULL row is NULL; DataFusion shows what lies under it.
+                // Rule: a field of a NULL row is NULL; DataFusion returns the hidden value.
                 let known = is_not_null(row.clone()).expect("any type");
                 when(known, self.function("get_field", vec![row, name]), None)
             }
@@ -162,8 +162,8 @@ impl Translator {
         }
     }
 
-    /// Rule: where values are told apart or ordered `-0.0 = 0.0`, and NaN is one value above all others; DataFusion
-    /// orders floats by IEEE's total order, signs of zeros and NaNs included.
+    /// Rule: for grouping and ordering, `-0.0 = 0.0`, and all NaNs are one value that is greater than all others.
+    /// DataFusion uses IEEE's total order, which distinguishes the signs of zeros and NaNs.
     fn canonical(&self, input: Physical, ty: &DataType) -> Physical {
         if matches!(ty, DataType::Float32 | DataType::Float64) {
             rules::canonical(input, &ty.to_arrow())
@@ -191,7 +191,7 @@ impl Translator {
         let to = ty.to_arrow();
         match (of, &left.ty, &right.ty) {
             (BinaryOp::And | BinaryOp::Or | BinaryOp::Concat, ..) => op(l, operator(of), r),
-            // Rule: with a NaN on a side no comparison holds but `<>` (Java); DataFusion has a total order.
+            // Rule: with a NaN operand, only `<>` is true (Java); DataFusion has a total order.
             (_, DataType::Float32 | DataType::Float64, _) if of.is_comparison() => rules::java_comparison(of, l, r),
             (_, lt, rt) if *ty == DataType::Boolean => self.compare(of, l, lt, r, rt),
             (_, DataType::Decimal { scale: a, .. }, DataType::Decimal { scale: b, .. }) => {
@@ -202,7 +202,7 @@ impl Translator {
                 let a = if of == BinaryOp::Div { *a.max(scale) } else { *a };
                 try_cast_to(op(self.widened(l, a), operator(of), self.widened(r, *b)), &to)
             }
-            // Rule: the smallest integer by -1 wraps (Java); DataFusion fails.
+            // Rule: the smallest integer divided by -1 wraps (Java); DataFusion fails.
             (BinaryOp::Div, DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64, _) => {
                 let minus_one = cast(literal(-1i64), &to);
                 when(op(r.clone(), Operator::Eq, minus_one), negative(l.clone(), ty), Some(op(l, Operator::Divide, r)))
@@ -229,13 +229,13 @@ impl Translator {
             (T::Time, T::String) => texts::time_text(input),
             (T::Bytes, T::String) => texts::lossy_text(input),
             (T::String, T::Bytes) => cast(input, &arrow),
-            // Rule: what a text may look like is Flink's choice; reading the rest is left to DataFusion.
+            // Rule: Flink determines which strings are accepted; DataFusion then parses them.
             (T::String, T::Date | T::Time) => cast(cast(texts::ticks_of_text(input, to), &Arrow::Int32), &arrow),
             (T::String, T::Timestamp(_) | T::TimestampLtz(_)) => {
                 cast(cast(texts::ticks_of_text(input, to), &Arrow::Int64), &arrow)
             }
             (T::String, _) => cast(texts::readable(input, to), &arrow),
-            // Rule: a float's decimal is that of its shortest text (Java's BigDecimal.valueOf), and back by the text too.
+            // Rule: floats and decimals are converted through the shortest decimal string (Java's BigDecimal.valueOf).
             (T::Float32 | T::Float64, T::Decimal { .. }) => cast(texts::plain_float(input), &arrow),
             (T::Decimal { .. }, T::Float32 | T::Float64) => {
                 let double = texts::float_of_text(cast(input, &Arrow::Utf8));
@@ -293,7 +293,7 @@ impl Translator {
             Builtin::Abs => plain("abs"),
             Builtin::Floor => plain("floor"),
             Builtin::Ceil => plain("ceil"),
-            // Rule: no real result is NaN, and a pole infinite (Java's Math); DataFusion fails.
+            // Rule: a result that is not real is NaN, and a pole is infinite (Java's Math); DataFusion fails.
             Builtin::Sqrt => rules::doubles(physical, |v| v[0].sqrt()),
             Builtin::Power => rules::doubles(physical, |v| v[0].powf(v[1])),
             Builtin::Exp => plain("exp"),
@@ -306,7 +306,7 @@ impl Translator {
                 };
                 if *digits >= *scale as i64 { arg(0) } else { try_cast_to(self.widened(arg(0), *digits as i8), &to) }
             }
-            // Rule: NULL if any argument is (Flink); DataFusion leaves NULLs out.
+            // Rule: NULL if any argument is NULL (Flink); DataFusion skips NULLs.
             Builtin::Greatest | Builtin::Least => {
                 let better = if builtin == Builtin::Greatest { BinaryOp::Gt } else { BinaryOp::Lt };
                 let best = physical.iter().skip(1).cloned().fold(arg(0), |best, next| {
@@ -317,12 +317,12 @@ impl Translator {
             // Rule: positions count from 1 and only forwards; DataFusion's negative ones count from the end.
             Builtin::ElementAt if matches!(args[0].ty, DataType::Array(_)) => {
                 let last = cast(self.function("cardinality", vec![arg(0)]), &Arrow::Int64);
-                // The list first: AND would spare it an error.
+                // Evaluate the list first, or AND could short-circuit its error.
                 let inside =
                     op(op(arg(1), Operator::LtEq, last), Operator::And, op(arg(1), Operator::Gt, literal(0i64)));
                 when(inside, plain("array_element"), None)
             }
-            // Rule: a NULL map has no values; DataFusion shows what lies under it.
+            // Rule: a NULL map has no values; DataFusion returns the hidden ones.
             Builtin::ElementAt => {
                 let found = self.function("array_element", vec![plain("map_extract"), literal(1i64)]);
                 when(is_not_null(arg(0)).expect("any type"), found, None)
@@ -347,7 +347,7 @@ impl Translator {
                 };
                 let apart = cast(op(arg(2), Operator::Minus, arg(1)), &Arrow::Int64);
                 let count = op(apart, Operator::Divide, literal(millis));
-                // Rule: an INT keeps the lowest bits of what it cannot hold (Java).
+                // Rule: an INT keeps the lowest bits on overflow (Java).
                 let (half, all) = (1i64 << 31, 1i64 << 32);
                 let shifted = op(op(count, Operator::Plus, literal(half)), Operator::Modulo, literal(all));
                 let positive = op(op(shifted, Operator::Plus, literal(all)), Operator::Modulo, literal(all));
@@ -365,11 +365,11 @@ impl Translator {
     fn extract(&self, unit: &str, time: Physical, ty: &DataType) -> Physical {
         let part = self.function("date_part", vec![literal(unit.to_lowercase()), time]);
         match unit {
-            // Rule: seconds of the epoch are whole, cut towards the past.
+            // Rule: epoch seconds are rounded down to an integer.
             "EPOCH" if ty.is_timestamp() => cast(self.function("floor", vec![part]), &Arrow::Int64),
             // Rule: Sunday is 1 (Flink's DAYOFWEEK), not 0.
             "DOW" => op(cast(part, &Arrow::Int64), Operator::Plus, literal(1i64)),
-            // Rule: the part behind the second.
+            // Rule: only the fraction of the second.
             "MILLISECOND" => op(cast(part, &Arrow::Int64), Operator::Modulo, literal(1000i64)),
             "MICROSECOND" => op(cast(part, &Arrow::Int64), Operator::Modulo, literal(1_000_000i64)),
             _ => cast(part, &Arrow::Int64),
@@ -385,7 +385,7 @@ impl Translator {
         };
         let trunc = |time: Physical| match ty {
             DataType::Timestamp(Unit::Nano) => self.function("date_trunc", vec![literal(unit.to_lowercase()), time]),
-            // Rule: any year; DataFusion goes by nanoseconds, which end in 1677 and 2262.
+            // Rule: any year is supported; DataFusion uses nanoseconds, which cover only 1677 to 2262.
             DataType::Timestamp(Unit::Micro) | DataType::TimestampLtz(Unit::Micro) => rules::trunc(time, unit, true),
             _ => rules::trunc(time, unit, false),
         };
