@@ -46,7 +46,7 @@ mod tests {
         plan.operators.push(up(bridge(true)));
         assert_eq!(told(&plan), None);
         plan.operators.push(up(bridge(false)));
-        assert!(told(&plan).expect("it waits").contains("the job waits, with table `out`"));
+        assert!(told(&plan).expect("it waits").contains("the job waits, including table `out`"));
         assert_eq!(told(&testing::plan(bridge(false))), None, "nothing is written here");
     }
 }

@@ -100,7 +100,7 @@ impl Host {
                 () = at(leave_by) => break,
                 Some(event) = link.recv() => run.link(event).await,
                 Some(event) = agents.recv() => run.agent(event).await,
-                room = room(reports) => run.report(room).await,
+                permit = reserve_report(reports) => run.report(permit).await,
                 () = at(wake_at) => run.wake().await,
             }
         }
@@ -139,7 +139,7 @@ type Reports = mpsc::Sender<Report>;
 type Room = OwnedPermit<Report>;
 
 /// Reserves capacity for one report in the stream; None if the stream is closed. Never resolves if `reports` is None.
-async fn room(reports: Option<Reports>) -> Option<Room> {
+async fn reserve_report(reports: Option<Reports>) -> Option<Room> {
     match reports {
         Some(reports) => reports.reserve_owned().await.ok(),
         None => std::future::pending().await,
@@ -343,11 +343,11 @@ impl<'a> Run<'a> {
         self.line.as_ref().filter(|_| self.session.has_reports()).map(|line| line.reports.clone())
     }
 
-    async fn report(&mut self, room: Option<Room>) {
-        match room {
-            Some(room) => {
+    async fn report(&mut self, permit: Option<Room>) {
+        match permit {
+            Some(permit) => {
                 if let Some(report) = self.session.pull() {
-                    room.send(report);
+                    permit.send(report);
                 }
             }
             // The stream is closed; the link will report the reason.
@@ -380,12 +380,12 @@ impl<'a> Run<'a> {
             return;
         }
         let Some(reports) = self.line.as_ref().map(|line| line.reports.clone()) else { return };
-        let Ok(room) = reports.try_reserve() else { return };
-        room.send(Report::Heartbeat(self.load()));
-        if let Ok(room) = reports.try_reserve()
+        let Ok(permit) = reports.try_reserve() else { return };
+        permit.send(Report::Heartbeat(self.load()));
+        if let Ok(permit) = reports.try_reserve()
             && let Some((lines, lost)) = self.logs.take()
         {
-            room.send(Report::Log { lines, lost });
+            permit.send(Report::Log { lines, lost });
         }
     }
 

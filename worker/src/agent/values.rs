@@ -142,7 +142,7 @@ mod tests {
                 "path",
                 "${site:dir}",
                 &[][..],
-                "option 'path': this place has no label `dir`; start it with --label dir=VALUE",
+                "option 'path': this site has no label `dir`; start it with --label dir=VALUE",
             ),
             (
                 "path",

@@ -20,7 +20,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Closed;
 
-/// What [`Gate::receive`] returns to the task.
+/// The input that [`Gate::receive`] returns to the task.
 #[derive(Debug)]
 pub enum Received<C> {
     Frame(usize, Frame),

@@ -247,6 +247,6 @@ mod tests {
         let stored = u32::from_le_bytes([file[9], file[10], file[11], file[12]]) as usize;
         let without_first = [MAGIC, &file[MAGIC.len() + HEADER_BYTES + stored..]].concat();
         let error = read_all(&[without_first]).expect_err("a block is missing");
-        assert!(error.message.contains("another number"), "{error}");
+        assert!(error.message.contains("differs from the number that was written"), "{error}");
     }
 }

@@ -209,7 +209,9 @@ async fn unreachable_placement_fails_deployment_and_names_the_worker() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let listen = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
     let exchange = Exchange::start(listen).expect("a free port");
-    for (exchange, expected) in [(None, "no way to other workers"), (Some(exchange), "w1 has tasks but no address")] {
+    for (exchange, expected) in
+        [(None, "this worker has no network exchange"), (Some(exchange), "w1 has tasks but no address")]
+    {
         let mut agent = agent(work.path(), exchange);
         let peers = BTreeMap::from([(worker(0), "127.0.0.1:1".to_string())]);
         tell(std::slice::from_ref(&agent), deploy_to(0, &peers)).await;

@@ -137,10 +137,10 @@ async fn unresponsive_store_is_reported_until_upload_completes() {
     let look = async {
         asked.notified().await;
         done.send(7).expect("it waits");
-        obstacles.worst().expect("people are told").what
+        obstacles.worst().expect("the stall is reported").what
     };
     let (uploaded, told) = tokio::join!(telling(upload, trouble, &server), look);
-    assert_eq!((uploaded, &*told), (Ok(7), "the state store takes no checkpoint: Connection refused"));
+    assert_eq!((uploaded, &*told), (Ok(7), "the state store does not accept the checkpoint: Connection refused"));
     drop(server);
     assert_eq!(obstacles.worst(), None);
 }

@@ -66,7 +66,7 @@ async fn token_comes_from_a_file_and_a_wrong_one_leaves_the_certificate_as_it_is
     std::fs::write(&file, format!("{}\n", gatekeeper.token.reveal())).expect("writable");
     let (join, coordinator) = (Some(file.display().to_string()), vec![gatekeeper.url.clone()]);
     let joining = Given { join, coordinator, ..given(&directory) };
-    refused(joining.clone(), "say with --site where it is").await;
+    refused(joining.clone(), "set a matching site with --site").await;
     let ready = settled(Given { site: Some("plant-a/line-1".into()), ..joining.clone() }).await.expect("let in");
     let name = ready.worker.0.clone();
     drop(ready);
@@ -99,7 +99,7 @@ async fn invalid_flags_are_refused_before_anything_is_created() {
         (base(&["coordinator:7070"], None), "give --insecure"),
         (base(&["https://coordinator"], None), "join the cluster with --join"),
         (base(&["http://127.0.0.1:1"], Some(&text)), "over https:// only"),
-        (base(&["127.0.0.1:1"], Some(&text[..20])), "this is no token"),
+        (base(&["127.0.0.1:1"], Some(&text[..20])), "this is not a token"),
         (base(&["127.0.0.1:1"], Some(&text[4..])), "neither a token"),
         (Given { data_listen: Some(([0, 0, 0, 0], 0).into()), ..base(&["127.0.0.1:1"], None) }, "--data-listen"),
     ] {

@@ -385,7 +385,7 @@ fn second_call_for_a_channel_is_refused_and_the_first_continues() {
 #[test]
 fn call_waits_for_its_gate_until_timeout() {
     let hasty = two_with(Timing { deploy: SHORT, ..timing() });
-    assert!(reason(send_on(&hasty.remote())).contains("has not come to this worker within 0.3 s"));
+    assert!(reason(send_on(&hasty.remote())).contains("has not started on this worker within 0.3 s"));
 
     let two = two();
     let early = two.remote();
@@ -445,7 +445,7 @@ fn ended_deployment_closes_its_calls_and_unregisters_its_gates() {
     assert_eq!(rows(&gate), 3);
     drop((gate, registration));
     assert_eq!(send_on(&remote), SendError::Closed);
-    assert!(reason(send_on(&two.remote())).contains("has not come"));
+    assert!(reason(send_on(&two.remote())).contains("has not started"));
 }
 
 /// Makes a raw call that sends `Open` and then these frames.

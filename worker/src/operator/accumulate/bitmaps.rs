@@ -267,6 +267,6 @@ mod tests {
         accumulators.resize(1);
         let column: ArrayRef = Arc::new(BinaryArray::from_iter_values([b"no bitmap"]));
         let error = accumulators.update(&[0], &[column], None, 0, Selection::All(1)).unwrap_err();
-        assert!(error.to_string().contains("are no bitmap"), "{error}");
+        assert!(error.to_string().contains("are not a bitmap"), "{error}");
     }
 }

@@ -52,7 +52,7 @@ fn history(seed: u64, keys: &[usize], kind: Kind, retracting: bool, distinct: bo
                 RowKind::UpdateAfter => assert!(shown.insert(key, change).is_none(), "{context}: +U without -U"),
                 RowKind::UpdateBefore | RowKind::Delete => {
                     let before = shown.remove(&key).unwrap_or_else(|| panic!("{context}: {key} was not there"));
-                    assert!(same_rows(&[before], &[change]), "{context}: what is taken back was shown");
+                    assert!(same_rows(&[before], &[change]), "{context}: a retracted row was emitted before");
                 }
             }
         }
@@ -169,7 +169,7 @@ fn ttl_added_later_counts_from_the_run_that_adds_it() {
         expires.on_clock(&mut out.at(20_000)).unwrap();
         expires.on_batch(0, batch_of(&[row_of(1)]), &mut out.at(20_900)).unwrap();
         let last = rows_of(&out.sink.main).pop();
-        assert_eq!(last, Some([1, 2, 2].map(Value::Int).to_vec()), "{kind:?}: it goes on");
+        assert_eq!(last, Some([1, 2, 2].map(Value::Int).to_vec()), "{kind:?}: it resumes");
         expires.on_clock(&mut out.at(21_500)).unwrap();
         expires.on_batch(0, batch_of(&[row_of(2)]), &mut out.at(21_500)).unwrap();
         let last = rows_of(&out.sink.main).pop();

@@ -69,7 +69,7 @@ pub struct EventTime {
     /// Whether the input is bounded.
     is_bounded: bool,
     idle_timeout_ms: Option<u64>,
-    /// What was last sent downstream: the announcement of rows, the watermark and the idle status.
+    /// The state last sent downstream: the announcement of rows, the watermark and the idle status.
     is_announced: bool,
     watermark: i64,
     is_idle: bool,

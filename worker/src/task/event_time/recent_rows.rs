@@ -187,7 +187,7 @@ mod tests {
                     told = watermark;
                 }
             }
-            assert!(told > 1000, "seed {seed}: event time goes on, to {told}");
+            assert!(told > 1000, "seed {seed}: event time advances, to {told}");
         }
     }
 }

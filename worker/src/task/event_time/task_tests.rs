@@ -33,7 +33,7 @@ const TIME: DataType = DataType::Timestamp(Unit::Milli);
 const DELAY_MS: i64 = 5_000;
 const MINUTE: i64 = 60_000;
 
-/// What the operator downstream of a source received: each row's number and time, with the watermark at its arrival.
+/// The input that a source's downstream operator received: each row's number and time, with the watermark at its arrival.
 #[derive(Clone, Debug)]
 struct Seen {
     rows: Vec<(i64, Option<i64>, i64)>,
