@@ -37,13 +37,13 @@ pub struct RecentRows {
     past: bool,
     /// The merged watermark of the partitions, and the last watermark sent downstream.
     reached: Option<i64>,
-    told: Option<i64>,
+    sent: Option<i64>,
     idle: bool,
 }
 
 impl RecentRows {
     pub fn new(length: u64) -> RecentRows {
-        RecentRows { length, rows: 0, stretches: VecDeque::new(), past: false, reached: None, told: None, idle: false }
+        RecentRows { length, rows: 0, stretches: VecDeque::new(), past: false, reached: None, sent: None, idle: false }
     }
 
     /// Records a batch. `least` is its minimum event time, if it has one.
@@ -74,7 +74,7 @@ impl RecentRows {
                 let woken = std::mem::replace(&mut self.idle, false);
                 match self.next() {
                     // Resend the watermark: downstream operators treat this source as active again only after one.
-                    Change::None if woken => Change::Advanced(self.told.unwrap_or(i64::MIN)),
+                    Change::None if woken => Change::Advanced(self.sent.unwrap_or(i64::MIN)),
                     change => change,
                 }
             }
@@ -94,10 +94,10 @@ impl RecentRows {
     fn next(&mut self) -> Change {
         let Some(reached) = self.reached.filter(|_| self.past) else { return Change::None };
         let watermark = self.stretches.front().map_or(reached, |stretch| reached.min(stretch.least));
-        if self.told.is_some_and(|told| watermark <= told) {
+        if self.sent.is_some_and(|sent| watermark <= sent) {
             return Change::None;
         }
-        self.told = Some(watermark);
+        self.sent = Some(watermark);
         Change::Advanced(watermark)
     }
 }
@@ -126,18 +126,18 @@ mod tests {
     #[test]
     fn future_time_has_no_effect_and_old_time_holds_the_watermark_while_recent() {
         let mut recent = RecentRows::new(ROWS);
-        let mut told = Vec::new();
+        let mut sent = Vec::new();
         for batch in 0..60 {
             let least = if batch == 20 { 3 } else { batch };
             recent.read(BATCH, Some(least), 0);
             if let Change::Advanced(watermark) = recent.allow(Change::Advanced(i64::MAX - 1)) {
-                told.push((batch, watermark));
+                sent.push((batch, watermark));
             }
         }
         // When the old row arrives, event time is already at 4; it stays there for 16 batches.
-        let at = |batch: i64| told.iter().find(|(at, _)| *at == batch).map(|(_, watermark)| *watermark);
-        assert_eq!((at(19), at(20), at(35), at(36)), (Some(4), None, None, Some(21)), "{told:?}");
-        assert_eq!(told.last(), Some(&(59, 44)));
+        let at = |batch: i64| sent.iter().find(|(at, _)| *at == batch).map(|(_, watermark)| *watermark);
+        assert_eq!((at(19), at(20), at(35), at(36)), (Some(4), None, None, Some(21)), "{sent:?}");
+        assert_eq!(sent.last(), Some(&(59, 44)));
     }
 
     #[test]
@@ -166,12 +166,12 @@ mod tests {
     fn row_is_late_only_after_a_full_run_of_newer_rows() {
         for seed in 0..50 {
             let mut rng = SmallRng::seed_from_u64(seed);
-            let (mut recent, mut read, mut reached, mut told) = (RecentRows::new(ROWS), Vec::new(), i64::MIN, i64::MIN);
+            let (mut recent, mut read, mut reached, mut sent) = (RecentRows::new(ROWS), Vec::new(), i64::MIN, i64::MIN);
             for batch in 0..200 {
                 let rows = rng.random_range(1..3 * BATCH);
                 let disorder = if rng.random_bool(0.03) { 2000 } else { 20 };
                 let least = batch * 10 - rng.random_range(0..disorder);
-                if least < told {
+                if least < sent {
                     let (mut newer, mut most) = (0, 0);
                     for (rows, before) in &read {
                         newer = if *before > least { newer + rows } else { 0 };
@@ -183,11 +183,11 @@ mod tests {
                 recent.read(rows, Some(least), 0);
                 reached = reached.max(least);
                 if let Change::Advanced(watermark) = recent.allow(Change::Advanced(reached)) {
-                    assert!(watermark > told);
-                    told = watermark;
+                    assert!(watermark > sent);
+                    sent = watermark;
                 }
             }
-            assert!(told > 1000, "seed {seed}: event time advances, to {told}");
+            assert!(sent > 1000, "seed {seed}: event time advances, to {sent}");
         }
     }
 }
