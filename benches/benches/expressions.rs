@@ -55,9 +55,9 @@ fn benches(c: &mut Criterion) {
     }
 
     let cast = calc(
-        "CREATE TABLE texts (t STRING) WITH ('connector' = 'datagen', 'number-of-rows' = '1');
+        "CREATE TABLE strings (t STRING) WITH ('connector' = 'datagen', 'number-of-rows' = '1');
          CREATE TABLE result (t TIMESTAMP(3)) WITH ('connector' = 'blackhole');
-         INSERT INTO result SELECT CAST(t AS TIMESTAMP(3)) FROM texts WHERE t <> '';",
+         INSERT INTO result SELECT CAST(t AS TIMESTAMP(3)) FROM strings WHERE t <> '';",
     );
     let texts = (0..8192).map(|i| Some(format!("2026-03-14 07:{:02}:{:02}.{:03}", i / 60 % 60, i % 60, i % 1000)));
     let texts: StringArray = texts.collect();

@@ -1,5 +1,5 @@
-//! What the coordinator proves itself with, and the certificates that it gives to members: by an authority of its own, or
-//! from files that something else writes. Both are replaced while connections are open.
+//! The coordinator's own certificate and those that it issues to members, either from its built-in authority or from
+//! externally managed files. Both can be replaced while connections are open.
 
 use crate::leader::Clock;
 use crate::meta::access::Member;
@@ -13,18 +13,18 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// How often the coordinator looks at its certificate. The clock of a machine that has just started may be wrong until the
-/// network sets it, and nobody takes the certificate until then.
+/// How often the coordinator checks its certificate. A machine's clock may be wrong after boot until the network sets
+/// it, and no peer accepts the certificate until it is reissued.
 const LOOK: Duration = Duration::from_secs(60);
-/// Clocks go back by less than this in everyday life.
+/// Tolerance for the clock moving backwards in normal operation.
 const BACK_MS: u64 = 3_600_000;
 
-/// How long certificates are valid. Each is renewed at half of it.
+/// Certificate lifetimes by role. Each certificate is renewed halfway through its lifetime.
 #[derive(Clone, Copy, Debug)]
 pub struct Lives {
     pub coordinator: Duration,
     pub worker: Duration,
-    /// A site may be off for months.
+    /// Long, because a site may be switched off for months.
     pub site: Duration,
 }
 
@@ -34,7 +34,7 @@ impl Default for Lives {
     }
 }
 
-/// Host names of this machine: its own, and the first part of a full one.
+/// This machine's host name and, if that is fully qualified, also its first label.
 pub fn machine_names() -> Vec<String> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = name.trim();
@@ -43,10 +43,10 @@ pub fn machine_names() -> Vec<String> {
 }
 
 const AUTHORITY: &str = "authority.json";
-/// The file of a data directory whose coordinator asks for a login on this machine's own addresses, too.
+/// The marker file in the data directory that makes the coordinator require a login on loopback addresses too.
 const ALWAYS: &str = "tls";
 
-/// Whether connections from this machine need a login. `--tls` holds for later starts as well, until `--insecure`.
+/// Whether local connections need a login. `--tls` also applies to later starts, until `--insecure` is given.
 pub fn guards_loopback(directory: &Path, tls: bool, insecure: bool) -> Result<bool, Error> {
     let mark = directory.join(ALWAYS);
     if tls {
@@ -57,12 +57,12 @@ pub fn guards_loopback(directory: &Path, tls: bool, insecure: bool) -> Result<bo
     if is_marked && insecure {
         let failed = |e| Error::new(Code::Unavailable, format!("cannot remove {}: {e}", mark.display()));
         std::fs::remove_file(&mark).map_err(failed)?;
-        tracing::warn!("--insecure: nobody needs a login from now on, which --tls had asked for");
+        tracing::warn!("--insecure: no login is needed from now on, though --tls had asked for one");
     }
     Ok(is_marked && !insecure)
 }
 
-/// Whether the coordinator of this directory has had a login before.
+/// Whether the coordinator of this directory has required a login before.
 pub fn had_login(directory: &Path) -> bool {
     directory.join(AUTHORITY).exists()
 }
@@ -71,9 +71,9 @@ pub struct Security {
     source: Source,
     pub current: Current,
     clock: Clock,
-    /// New credentials that could not be used.
+    /// Number of new credentials that could not be used.
     failures: Arc<AtomicU64>,
-    /// The root that signs.
+    /// The root that currently signs certificates.
     signs: watch::Sender<Option<Fingerprint>>,
 }
 
@@ -90,7 +90,7 @@ enum Source {
 }
 
 impl Security {
-    /// With the authority in the data directory, which is made at the first start.
+    /// Uses the built-in authority in the data directory, which is created at the first start.
     pub fn own(directory: &Path, hosts: Vec<String>, lives: Lives, clock: Clock) -> Result<Security, Error> {
         let path = directory.join(AUTHORITY);
         let authority = match std::fs::read_to_string(&path) {
@@ -142,7 +142,7 @@ impl Security {
         }
     }
 
-    /// The root that signs; None with certificates from outside.
+    /// The root that currently signs certificates. None with externally issued certificates.
     pub fn root(&self) -> Option<Fingerprint> {
         *self.signs.borrow()
     }
@@ -164,7 +164,7 @@ impl Security {
         self.authority()?.old_root()
     }
 
-    /// The root that the next replacement forgets.
+    /// The root that the next rotation drops.
     pub fn oldest_root(&self) -> Result<Option<Fingerprint>, Error> {
         self.authority()?.oldest_root()
     }
@@ -178,7 +178,7 @@ impl Security {
         }
     }
 
-    /// Signs what the log has agreed to.
+    /// Issues the certificate for an enrolment that the log has committed.
     pub fn issue(&self, member: &Member, public_key: &[u8]) -> Result<Enrolled, Error> {
         let authority = self.authority()?;
         let identity = Identity { cluster: authority.cluster.clone(), role: member.role, name: member.name.clone() };
@@ -194,7 +194,7 @@ impl Security {
         })
     }
 
-    /// Begins to replace the root, or ends it. Both are stored before they count.
+    /// Starts or, with `end`, completes a root rotation. The change is stored before it takes effect.
     pub fn replace_root(&self, end: bool) -> Result<(), Error> {
         let Source::Own { directory, key, hosts, lives, .. } = &self.source else {
             return self.authority().map(drop);
@@ -212,12 +212,12 @@ impl Security {
         let root = next.root()?;
         *authority = next;
         self.current.replace(credentials)?;
-        // At the end of a replacement it signs already.
+        // Notify only on a change: at the end of a rotation the new root is already signing.
         self.signs.send_if_modified(|signs| signs.replace(root) != Some(root));
         Ok(())
     }
 
-    /// Renews the coordinator's own certificate, or takes over files that have changed. For ever.
+    /// Renews the coordinator's own certificate, or reloads the certificate files when they change. Never returns.
     pub async fn keep(self: Arc<Security>) {
         let Source::Own { lives, .. } = &self.source else {
             let Source::Files(files) = &self.source else { return };
@@ -242,8 +242,8 @@ impl Security {
     }
 }
 
-/// Half of the certificate's life is over, or the clock was ahead when it was issued: this process would go on to believe that
-/// time, by which the certificates of members have expired.
+/// Whether renewal is due: half of the certificate's lifetime has passed, or the clock was ahead when it was issued. In
+/// that case this process would keep trusting the wrong time, by which members' certificates have expired.
 fn is_due(credentials: &Credentials, now_ms: u64) -> bool {
     now_ms >= credentials.renew_at_ms() || now_ms + BACK_MS < credentials.issued_at_ms
 }
@@ -268,9 +268,9 @@ fn credentials(
     })
 }
 
-/// With the roots in a file of their own, for browsers and other tools.
+/// Stores the authority, and also writes its roots to a separate file for browsers and other tools.
 fn store(directory: &Path, authority: &Authority) -> Result<(), Error> {
-    let text = serde_json::to_string_pretty(authority).expect("plain data");
+    let text = serde_json::to_string_pretty(authority).expect("plain data always serializes");
     write_private(&directory.join(AUTHORITY), &text)?;
     let path = directory.join("roots.pem");
     let failed = |e| Error::new(Code::Unavailable, format!("cannot write {}: {e}", path.display()));
@@ -285,7 +285,7 @@ mod tests {
     const YEAR_MS: u64 = 365 * 86_400_000;
 
     #[test]
-    fn login_that_was_asked_for_stays_until_somebody_ends_it() {
+    fn login_requirement_persists_until_insecure_is_given() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let start = |tls, insecure| guards_loopback(directory.path(), tls, insecure).expect("usable");
         assert!(!start(false, false), "nobody has asked for it");
@@ -293,8 +293,8 @@ mod tests {
         assert!(!start(false, true) && !start(false, false));
     }
 
-    /// The beginning and the end of the certificate of a coordinator that has started when its clock showed `wrong_ms`, and has
-    /// looked at it since the clock was set. Its root was made when the clock showed `made_ms`.
+    /// The validity period of the certificate of a coordinator that started when its clock showed `wrong_ms` and has
+    /// checked it since the clock was corrected. Its root was created when the clock showed `made_ms`.
     fn after_the_clock_is_set(made_ms: u64, wrong_ms: u64) -> (u64, u64) {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let time = Arc::new(AtomicU64::new(made_ms));
@@ -318,7 +318,7 @@ mod tests {
             let found = after_the_clock_is_set(NOW_MS - YEAR_MS / 2, wrong_ms);
             assert_eq!(found, (NOW_MS, NOW_MS + life_ms), "the clock showed {wrong_ms}");
         }
-        // The clock was ahead at the very first start: members may have heard that time.
+        // The clock was ahead at the very first start, so members may have seen that time.
         let (_, to_ms) = after_the_clock_is_set(NOW_MS + YEAR_MS, NOW_MS + YEAR_MS);
         assert_eq!(to_ms, NOW_MS + YEAR_MS + life_ms);
         let yesterday_ms = NOW_MS - 86_400_000;

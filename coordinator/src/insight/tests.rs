@@ -127,7 +127,7 @@ fn skew_names_its_subtask_and_is_a_warning_only_when_that_limits_the_job() {
 #[test]
 fn blocked_task_without_busy_downstream_blames_the_exchange() {
     let found = steady(|operator, _| if operator < 2 { SLOW } else { CALM }[operator as usize]).expect("it is blocked");
-    assert!(found.text.starts_with("The exchange behind `parse` is the bottleneck"), "{}", found.text);
+    assert!(found.text.starts_with("The exchange after `parse` is the bottleneck"), "{}", found.text);
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn offline_site_gets_disk_finding_six_hours_before_it_is_full() {
     let site = Site { name: "a b'; reboot".into(), state: "AWAY".into(), seen_at_ms: HOUR, ..Site::default() };
     let after = |hours: u64| sites::finding(&site, &jobs, (1 + hours) * HOUR).expect("it is away");
     assert_eq!([3, 5, 20].map(|hours| after(hours).kind), ["site_away", "site_disk", "site_disk"]);
-    assert!(after(5).text.ends_with("about 5 kB wait there, and it has no more room in 5 h."), "{}", after(5).text);
+    assert!(after(5).text.ends_with("about 5 kB wait there, and it is out of space in 5 h."), "{}", after(5).text);
     assert_eq!(after(5).commands, [r"efctl describe site 'a b'\''; reboot'"]);
     assert_eq!(sites::finding(&Site { state: "CONNECTED".into(), ..site }, &jobs, 9 * HOUR), None);
     assert_eq!(words::quoted("plant-a/line-3"), "plant-a/line-3");

@@ -40,7 +40,7 @@ pub struct Token {
     pub revoked: bool,
 }
 
-/// What a token permits: joining as a machine, or calling the API as a user.
+/// The permission that a token grants: joining as a machine, or calling the API as a user.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Grants {

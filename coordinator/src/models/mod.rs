@@ -1,4 +1,4 @@
-//! The model service, between the registry and the leader. It tells the leader which versions each job should use, sums
+//! The model service, between the registry and the leader. It sends the leader the versions that each job should use, sums
 //! the counts of jobs and sites, and advances rollouts. It has no durable state.
 //!
 //! Jobs from the parent use a mirror of the parent's registry on the site's own disk, so they keep running while the

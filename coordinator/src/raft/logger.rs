@@ -1,5 +1,5 @@
-//! raft-rs logs through slog; this hands its lines to `tracing`, one level lower than raft means them: what matters to
-//! a person (who leads, what failed) is said by our own driver.
+//! Forwards the slog output of raft-rs to `tracing`, one level lower, because our own driver logs what matters to users
+//! (who leads, what failed).
 
 use slog::{Drain, Key, Level, Logger, OwnedKVList, Record, Serializer};
 use std::convert::Infallible;
@@ -28,7 +28,7 @@ impl<F: Fn(Level, &str) + Send + Sync + RefUnwindSafe> Drain for Bridge<F> {
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Infallible> {
         use slog::KV;
         let mut line = Line(record.msg().to_string());
-        // Writing to a string does not fail, and a value that cannot be shown is no reason to lose the line.
+        // Writing to a string cannot fail, and a value that cannot be formatted should not lose the whole line.
         let _ = record.kv().serialize(record, &mut line);
         let _ = values.serialize(record, &mut line);
         (self.0)(record.level(), &line.0);
@@ -36,7 +36,7 @@ impl<F: Fn(Level, &str) + Send + Sync + RefUnwindSafe> Drain for Bridge<F> {
     }
 }
 
-/// The message and then ` key=value` of each field.
+/// A log line: the message, followed by ` key=value` for each field.
 struct Line(String);
 
 impl Serializer for Line {

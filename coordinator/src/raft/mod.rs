@@ -1,8 +1,8 @@
-//! The replicated log: entries of bytes go in at the leader and come out in one order at every node, exactly those that
-//! a majority has on disk. Blind to what it carries.
+//! The replicated log (Raft): byte entries are proposed at the leader, and delivered in the same order on every node
+//! once a majority has them on disk. The entries are opaque.
 //!
-//! One voter for now. What more than one needs is kept apart: `peers` for messages to others, the membership in the
-//! stored snapshot. raft-rs decides, in a thread of its own (`driver`); `log` is what it remembers on disk.
+//! There is only one voter for now. What more voters need is kept separate: `peers` for messages to other nodes, and
+//! the membership in the stored snapshot. raft-rs runs in its own thread (`driver`); `log` is its on-disk state.
 
 mod counts;
 mod driver;

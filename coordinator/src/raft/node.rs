@@ -1,8 +1,8 @@
-//! The handle of a node, and the thread it runs in.
+//! The handle of a Raft node, and the thread that it runs in.
 //!
-//! That thread ends in three ways: it is told to stop, its consumer is gone, or the whole process ends with it. A panic
-//! of raft-rs (it has many: each is an invariant that does not hold any more) or a log that cannot be written must not
-//! leave a coordinator behind that lives and leads nothing.
+//! The thread ends in one of three ways: it is asked to stop, its consumer is dropped, or it aborts the whole process.
+//! A panic in raft-rs (it has many, each for a broken invariant) or an unwritable log must not leave a coordinator that
+//! is alive but leads nothing.
 
 use super::Output;
 use super::counts::{Counters, Counts};
@@ -18,15 +18,15 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Outputs that wait for the consumer. Each holds at most one proposal, 1 MiB, so that at most 16 MiB wait; only
-/// a restored state may be larger.
+/// Capacity of the output queue. Each output holds at most one 1 MiB proposal, so at most 16 MiB are queued; only a
+/// restored state may be larger.
 const OUTPUTS: usize = 16;
 
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This node's id in its group: not zero, and never given out again once its directory is lost.
+    /// This node's id in its group. Must not be zero, and must never be reused once its directory is lost.
     pub id: u64,
-    /// Heartbeats are two of these apart; followers wait 10 to 20 for one before they stand for election.
+    /// The tick interval. Heartbeats are sent every two ticks; followers start an election after 10 to 20 ticks without one.
     pub tick: Duration,
 }
 
@@ -45,9 +45,9 @@ pub struct Node {
 }
 
 impl Node {
-    /// Opens (or creates) the log in `directory` and starts the node's own thread. The first outputs are the state of
-    /// the last snapshot, if there is one, and what is committed after it. Errors: Conflict when another process has
-    /// the directory, Corrupt when the log does not read back, Invalid when it is of another node or version.
+    /// Opens (or creates) the log in `directory` and starts the node's thread. The first outputs are the state of the
+    /// last snapshot, if any, and the entries committed after it. Errors: Conflict if another process holds the
+    /// directory, Corrupt if the log is damaged, Invalid if it belongs to another node or version.
     pub fn start(directory: &Path, config: Config) -> Result<(Node, mpsc::Receiver<Output>), Error> {
         if config.id == 0 || config.tick.is_zero() {
             return Err(Error::invalid(format!(
@@ -75,26 +75,26 @@ impl Node {
         self.counters.read()
     }
 
-    /// Reads the counts, also after the node has been given away.
+    /// Returns a function that reads the write statistics, even after the node has been moved.
     pub fn counter(&self) -> impl Fn() -> Counts + Send + Sync + use<> {
         let counters = self.counters.clone();
         move || counters.read()
     }
 
-    /// Ends the thread and waits for it, for as long as a write to disk takes. The directory is free afterwards. What
-    /// was handed over and not yet appended is lost.
+    /// Stops the thread and waits for it, which takes at most one disk write. The directory is unlocked afterwards.
+    /// Proposals that were not yet appended are lost.
     pub fn stop(self) {
         drop(self);
     }
 }
 
 impl crate::log::Log for Node {
-    /// Errors besides: NotLeader; Invalid when empty or above [`super::PROPOSAL_BYTES_MAX`].
+    /// Also fails with NotLeader, or with Invalid if `data` is empty or larger than [`super::PROPOSAL_BYTES_MAX`].
     fn propose(&self, data: Bytes) -> Result<(), Error> {
         self.inbox.propose(data)
     }
 
-    /// Never waits; of several that wait only the newest is kept.
+    /// Never blocks. Of several queued compactions, only the newest is kept.
     fn compact(&self, index: u64, state: Bytes) {
         self.inbox.compact(index, state);
     }
@@ -109,13 +109,13 @@ impl Drop for Node {
     }
 }
 
-/// Runs what may only end well.
+/// Runs `run`, and aborts the process if it fails or panics.
 fn or_abort(run: impl FnOnce() -> Result<(), Error>) {
-    // Whatever was in the hands of the panic is never looked at again.
+    // Unwind safety is not a concern: the process aborts after a panic.
     match catch_unwind(AssertUnwindSafe(run)) {
         Ok(Ok(())) => return,
-        Ok(Err(error)) => tracing::error!(%error, "the replicated log cannot go on: the process ends"),
-        // What it was has been said by the panic hook.
+        Ok(Err(error)) => tracing::error!(%error, "the replicated log cannot continue: the process ends"),
+        // The panic hook has already printed the details.
         Err(_) => tracing::error!("the replicated log is in a state that must not be: the process ends"),
     }
     std::process::abort();

@@ -1,9 +1,9 @@
-//! The seam to the other nodes of the group, of which there are none yet.
+//! The transport to the other nodes of the group. There are none yet.
 //!
-//! With more voters this becomes a bounded queue and a connection per peer. It must never block (messages may be lost,
-//! raft repeats them), never send what `driver` has not handed over in its order, and report back what it cannot send
-//! (`report_unreachable`) and how a snapshot went (`report_snapshot`, or raft waits for ever). What peers send comes in
-//! through the inbox, as a third kind of work beside proposals and compactions.
+//! With more voters this becomes a bounded queue and a connection per peer. It must never block (messages may be lost;
+//! raft resends them), must send only what `driver` has handed over, in that order, and must report send failures
+//! (`report_unreachable`) and the outcome of snapshots (`report_snapshot`, or raft waits forever). Messages from peers
+//! will arrive through the inbox, as a third kind of work alongside proposals and compactions.
 
 use raft::prelude::Message;
 
@@ -14,7 +14,11 @@ impl Peers {
     pub fn send(&mut self, messages: Vec<Message>) {
         for message in messages {
             let (to, kind) = (message.to, message.get_msg_type());
-            tracing::warn!(to, ?kind, "a message to another node of the replicated log, to which there is no way");
+            tracing::warn!(
+                to,
+                ?kind,
+                "cannot send a message to another node of the replicated log: there is no transport"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A node of one voter, from the outside: what it puts out, what it keeps over a restart, a crash and `kill -9`.
+//! Black-box tests of a single-voter node: its outputs, and what survives a restart, a crash and `kill -9`.
 
 use super::*;
 use crate::log::Log as _;
@@ -12,10 +12,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use tokio::sync::mpsc::Receiver;
 
-/// Set in a process that a test has started to be killed: the directory it works in.
+/// Environment variable with the working directory, set in a child process that a test will kill.
 const CHILD: &str = "EF_RAFT_TEST_DIRECTORY";
 const SIGABRT: i32 = 6;
-/// For a node that hangs; what is measured is never time.
+/// Timeout for a node that hangs. No test asserts on timing.
 const LIMIT: Duration = Duration::from_secs(60);
 
 fn start(directory: &Path) -> Result<(Node, Receiver<Output>), Error> {
@@ -28,7 +28,7 @@ async fn next(outputs: &mut Receiver<Output>) -> Output {
     output.expect("the node goes on").expect("the node runs")
 }
 
-/// What is put out before this start's `Leader`, and its term.
+/// Collects the outputs before this run's `Leader`, and returns them with its term.
 async fn until_leader(outputs: &mut Receiver<Output>) -> (Vec<Output>, u64) {
     let mut before = Vec::new();
     loop {
@@ -47,7 +47,7 @@ async fn take(outputs: &mut Receiver<Output>, count: usize) -> Vec<Output> {
     taken
 }
 
-/// Proposes each and waits for it.
+/// Proposes each entry and waits until it is delivered.
 async fn append(node: &Node, outputs: &mut Receiver<Output>, data: impl IntoIterator<Item = String>) -> Vec<Output> {
     let mut applied = Vec::new();
     for data in data {
@@ -133,7 +133,7 @@ async fn compacted_log_restarts_from_the_snapshot_and_the_tail() {
     let applied = append(&node, &mut outputs, numbered(0, 30)).await;
     let at = index(&applied[19]);
     node.compact(at, Bytes::from("state after 20"));
-    // What is taken in later is done later: when this is out, the snapshot is kept.
+    // Work is done in order, so once this entry is delivered the snapshot is stored.
     let mut tail = applied[20..].to_vec();
     tail.extend(append(&node, &mut outputs, numbered(30, 31)).await);
     node.stop();
@@ -157,7 +157,7 @@ async fn compacted_log_restarts_from_the_snapshot_and_the_tail() {
 }
 
 #[tokio::test]
-async fn everything_may_be_compacted_and_the_log_goes_on() {
+async fn log_continues_after_compacting_everything() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     for round in 0..3u64 {
         let (node, mut outputs) = start(scratch.path()).expect("starts");
@@ -178,7 +178,7 @@ async fn everything_may_be_compacted_and_the_log_goes_on() {
 }
 
 #[tokio::test]
-async fn copy_of_a_running_node_has_all_that_was_put_out() {
+async fn copy_of_a_running_node_has_all_delivered_entries() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let original = scratch.path().join("original");
     let (node, mut outputs) = start(&original).expect("starts");
@@ -189,7 +189,7 @@ async fn copy_of_a_running_node_has_all_that_was_put_out() {
         if round == 1 {
             node.compact(index(&applied[29]), Bytes::from("thirty"));
         }
-        // What a power loss would leave: nothing was closed or flushed.
+        // The copy is what a power loss would leave: nothing was closed or flushed.
         let copied = scratch.path().join(format!("copy {round}"));
         copy(&original, &copied);
         let (_copy, mut outputs) = start(&copied).expect("the copy starts");
@@ -205,7 +205,7 @@ async fn copy_of_a_running_node_has_all_that_was_put_out() {
 }
 
 #[tokio::test]
-async fn only_proposals_of_a_permitted_size_are_taken() {
+async fn only_proposals_of_a_permitted_size_are_accepted() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (node, mut outputs) = start(scratch.path()).expect("starts");
     until_leader(&mut outputs).await;
@@ -226,7 +226,7 @@ async fn proposals_that_wait_together_are_written_together() {
     let (node, mut outputs) = start(scratch.path()).expect("starts");
     until_leader(&mut outputs).await;
     let before = node.counts();
-    // Nobody reads the outputs, so that the node soon waits for us, and the proposals for it.
+    // The outputs are not read, so the node soon blocks and the proposals queue up.
     for data in numbered(0, PROPOSALS) {
         node.propose(Bytes::from(data)).expect("there is room for these");
     }
@@ -247,13 +247,13 @@ async fn each_write_of_entries_is_one_synced_write() {
     let before = node.counts();
     append(&node, &mut outputs, numbered(0, 20)).await;
     let after = node.counts();
-    // Each is waited for before the next, so nothing can be written together, and nothing needs two.
+    // Each entry is awaited before the next is proposed, so none can be batched, and none should need two writes.
     assert_eq!(after.synced_writes - before.synced_writes, 20);
     assert_eq!(after.commit_writes - before.commit_writes, 20);
 }
 
 #[tokio::test]
-async fn full_queue_refuses_and_keeps_what_it_took() {
+async fn full_queue_rejects_new_proposals_and_keeps_accepted_ones() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (node, mut outputs) = start(scratch.path()).expect("starts");
     until_leader(&mut outputs).await;
@@ -330,7 +330,7 @@ async fn node_without_a_consumer_stops() {
     drop(outputs);
     let stopped = Error::new(Code::Unavailable, "the replicated log has stopped");
     let notices = async {
-        // Until then it is taken, or refused because the queue is full.
+        // Until the node stops, a proposal is either accepted or rejected because the queue is full.
         while node.propose(Bytes::from("nobody hears this")) != Err(stopped.clone()) {
             tokio::task::yield_now().await;
         }
@@ -339,14 +339,14 @@ async fn node_without_a_consumer_stops() {
 }
 
 #[tokio::test]
-async fn nothing_is_taken_in_before_leadership_is_said() {
+async fn no_proposal_is_accepted_before_leadership_is_announced() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     {
         let (node, mut outputs) = start(scratch.path()).expect("starts");
         until_leader(&mut outputs).await;
         append(&node, &mut outputs, numbered(0, 40)).await;
     }
-    // More than fits the queue of outputs: the node cannot have said that it leads before we read them.
+    // More entries than the output queue holds, so the node cannot announce its leadership before we read them.
     let (node, mut outputs) = start(scratch.path()).expect("starts");
     assert_eq!(node.propose(Bytes::from("early")).expect_err("not yet").code, Code::NotLeader);
     let (before, _) = until_leader(&mut outputs).await;
@@ -354,7 +354,7 @@ async fn nothing_is_taken_in_before_leadership_is_said() {
     append(&node, &mut outputs, ["late".to_string()]).await;
 }
 
-/// Runs one test of this file again, in a process of its own.
+/// A child process that runs one test of this file. Killed on drop.
 struct Killed(Child);
 
 impl Killed {
@@ -386,7 +386,8 @@ async fn what_was_put_out_survives_kill_9() {
         let mut line = String::new();
         let mut told = 0;
         while out.read_line(&mut line).expect("readable") > 0 {
-            // The last line may be cut by the kill: then it was not said. libtest writes without line ends before.
+            // The kill may truncate the last line, which then does not count as reported. libtest's earlier output has
+            // no line ending.
             if let Some((_, entry)) = line.strip_suffix('\n').and_then(|line| line.split_once("applied ")) {
                 printed.push(entry.to_string());
                 told += 1;
@@ -402,12 +403,12 @@ async fn what_was_put_out_survives_kill_9() {
         let kept: Vec<String> =
             before.iter().zip(texts(&before)).map(|(output, text)| format!("{} {text}", index(output))).collect();
         assert!(kept.starts_with(&printed), "round {round}: {} were told, {} kept", printed.len(), kept.len());
-        // Those that were on disk and not told yet come as well; from here on they are.
+        // Entries that were on disk but not yet reported are delivered too, and count as reported from here on.
         printed = kept;
     }
 }
 
-/// Tells each entry when it is out, of ever more that wait together.
+/// Appends entries in ever larger batches, and prints each one when it is delivered.
 async fn append_for_ever(directory: &Path) {
     let (node, mut outputs) = start(directory).expect("starts");
     until_leader(&mut outputs).await;
@@ -429,7 +430,7 @@ async fn a_panic_of_the_raft_thread_ends_the_process() {
     if let Some(directory) = std::env::var_os(CHILD) {
         let (node, mut outputs) = start(Path::new(&directory)).expect("starts");
         until_leader(&mut outputs).await;
-        // A state of entries that were never put out: only a bug of ours can have it.
+        // A snapshot of entries that were never delivered, which only a bug of ours could produce.
         node.compact(1_000_000, Bytes::from("impossible"));
         while outputs.recv().await.is_some() {}
         return;

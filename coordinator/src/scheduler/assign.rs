@@ -1,9 +1,10 @@
-//! Slots to workers, as a matching: groups of slots, workers with so much room, and which fits which. Knows only numbers.
+//! Assigns slots to workers as a bipartite matching: groups of slots, workers with a capacity, and which group fits
+//! which worker. Works on indexes only.
 //!
-//! First what stays, then the rest one by one where relatively most is free. A slot that finds no room takes the place of
-//! another one that can go elsewhere, along the shortest such chain: an augmenting path. First only slots make room that
-//! are new themselves; what runs already is moved only if there is no placement without. The slots of a group can stand in
-//! for one another, so a chain visits each group once, and a failed search proves that there is no placement.
+//! Slots that can stay are placed first; the rest go one by one to the worker with the largest free share. A slot that
+//! finds no free capacity displaces another that can move elsewhere, along the shortest such chain: an augmenting path.
+//! Only new slots are displaced at first; running ones move only if there is no other placement. The slots of a group
+//! are interchangeable, so a chain visits each group once, and a failed search proves that no placement exists.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -13,16 +14,16 @@ pub struct Assignment {
 }
 
 struct Group {
-    /// For each worker.
+    /// For each worker, whether it satisfies the group's constraint.
     fits: Vec<bool>,
-    /// Of each slot.
+    /// For each slot, the worker that it is assigned to.
     at: Vec<Option<usize>>,
     kept: Vec<bool>,
 }
 
 struct Worker {
     slots: u32,
-    /// For this region.
+    /// The number of slots available to this region.
     room: u32,
     used: u32,
 }
@@ -33,7 +34,7 @@ impl Worker {
     }
 }
 
-/// Which slots may make room.
+/// Which slots may be moved to free capacity for another.
 #[derive(Clone, Copy, PartialEq)]
 enum Movable {
     New,
@@ -41,7 +42,7 @@ enum Movable {
 }
 
 impl Assignment {
-    /// `groups`: slots, and which workers fit. `workers`: slots, and how many of them are to be had.
+    /// `groups` has each group's slot count and which workers fit it. `workers` has each worker's total and available slots.
     pub fn new(groups: Vec<(u32, Vec<bool>)>, workers: Vec<(u32, u32)>) -> Assignment {
         let group = |(slots, fits): (u32, Vec<bool>)| {
             let slots = slots as usize;
@@ -53,7 +54,7 @@ impl Assignment {
         }
     }
 
-    /// A slot that is to stay where it is, if it can.
+    /// Keeps a slot on its current worker, if that is possible.
     pub fn keep(&mut self, group: usize, slot: u32, worker: usize) {
         if self.groups[group].fits[worker] && self.workers[worker].free() > 0 {
             self.put(group, slot as usize, worker);
@@ -61,12 +62,12 @@ impl Assignment {
         }
     }
 
-    /// Places what has no place yet. Err: groups that together need more than all workers that fit any of them have.
+    /// Assigns all unassigned slots. Fails with the groups that together need more slots than all their matching workers have.
     pub fn complete(&mut self) -> Result<(), Vec<usize>> {
         let count = |group: &Group| {
             group.fits.iter().zip(&self.workers).filter(|(fits, worker)| **fits && worker.room > 0).count()
         };
-        // Those with the least choice first.
+        // Place the groups with the fewest matching workers first.
         let mut order: Vec<(usize, usize)> = self.groups.iter().map(count).zip(0..).collect();
         order.sort();
         let mut left = Vec::new();
@@ -95,7 +96,7 @@ impl Assignment {
         Ok(())
     }
 
-    /// (group, slot, worker) of each slot that has a place.
+    /// The (group, slot, worker) of each assigned slot.
     pub fn placed(&self) -> impl Iterator<Item = (usize, u32, usize)> + '_ {
         let slots = |(g, group): (usize, &Group)| {
             let places = group.at.clone().into_iter().zip(0..);
@@ -110,10 +111,13 @@ impl Assignment {
             self.workers[from].used -= 1;
         }
         self.workers[worker].used += 1;
-        assert!(self.workers[worker].used <= self.workers[worker].room, "a slot goes only where there is room");
+        assert!(
+            self.workers[worker].used <= self.workers[worker].room,
+            "a slot is only assigned to a worker with free capacity"
+        );
     }
 
-    /// The worker with the largest share of its slots free, of equals the one with the fewest of this region.
+    /// The worker with the largest share of free slots. Ties go to the one with the fewest slots of this region.
     fn roomiest(&self, group: usize) -> Option<usize> {
         let open = (0..self.workers.len()).filter(|w| self.groups[group].fits[*w] && self.workers[*w].free() > 0);
         open.reduce(|best, other| {
@@ -124,10 +128,10 @@ impl Assignment {
         })
     }
 
-    /// Moves slots along the shortest chain so that a worker that fits the group has room. Err: the groups that such a
-    /// chain could go through; all workers that fit one of them are full with their slots.
+    /// Moves slots along the shortest chain so that a worker that fits the group has a free slot. Fails with the groups
+    /// that such a chain could pass through; their slots fill all workers that fit any of them.
     fn make_room(&mut self, group: usize, movable: Movable) -> Result<usize, Vec<usize>> {
-        // How the search came to a group: the group before it, which wants the worker that this one has a slot on.
+        // How the search reached each group: the previous group, and the worker that it needs from this one.
         let mut from: Vec<Option<(usize, usize)>> = vec![None; self.groups.len()];
         let mut seen = BTreeSet::from([group]);
         let mut queue = VecDeque::from([group]);
@@ -148,8 +152,8 @@ impl Assignment {
         Err(seen.into_iter().collect())
     }
 
-    /// Walks a chain back to its start: each group on it gives up a slot's place for one that has become free. Returns the
-    /// place that is free at the start.
+    /// Walks a chain back to its start, moving one slot of each group to the worker that has just been freed. Returns
+    /// the worker that is free at the start.
     fn shift(&mut self, end: usize, free: usize, from: &[Option<(usize, usize)>], movable: Movable) -> usize {
         let (mut here, mut free) = (end, free);
         while let Some((before, worker)) = from[here] {
@@ -162,7 +166,7 @@ impl Assignment {
         free
     }
 
-    /// A slot of the group on the worker that may go elsewhere: the last one, new ones before those that run.
+    /// Picks a slot of the group on this worker to move: the last one, preferring new slots to running ones.
     fn movable(&self, group: usize, worker: usize, movable: Movable) -> Option<usize> {
         let Group { at, kept, .. } = &self.groups[group];
         let mut there = (0..at.len()).rev().filter(|slot| at[*slot] == Some(worker));

@@ -1,11 +1,10 @@
-//! Which worker runs what: the tasks of a region and the workers that there are → a placement. Pure: the same facts give
-//! the same placement, and nothing is remembered between calls.
+//! The scheduler: computes a placement from a region's tasks and the available workers. Deterministic and stateless.
 //!
-//! - A slot is a thread of work through all tasks of one constraint: slot j runs subtask j of each of them, so the group
-//!   takes as many slots as its widest task has subtasks.
-//! - What runs stays where it runs, unless its worker has gone, is cordoned, full, or no longer fits the constraint.
-//! - What must move goes where relatively most is free.
-//! - If there is any placement, one is found, even if running work has to make room for it ([`assign`]).
+//! - Tasks with the same constraint share slots: slot j runs subtask j of each, so the group takes as many slots as its
+//!   highest parallelism.
+//! - Running subtasks stay where they are, unless their worker is gone, cordoned, full, or no longer matches the constraint.
+//! - Subtasks that must move go to the worker with the largest share of free slots.
+//! - If any placement exists, one is found, even if running subtasks have to move ([`assign`]).
 
 mod assign;
 #[cfg(test)]
@@ -25,14 +24,14 @@ pub struct WorkerView {
     pub site: String,
     pub labels: BTreeMap<String, String>,
     pub slots: u32,
-    /// By other deployments.
+    /// Slots used by other deployments.
     pub taken: u32,
-    /// Gets nothing, not even what it runs: that is how it is drained.
+    /// A cordoned worker gets no subtasks, not even those that it runs now. This is how it is drained.
     pub cordoned: bool,
 }
 
 impl WorkerView {
-    /// Slots that this region may take.
+    /// The number of slots available to this region.
     fn room(&self) -> u32 {
         if self.cordoned { 0 } else { self.slots.saturating_sub(self.taken) }
     }
@@ -42,36 +41,36 @@ impl WorkerView {
     }
 }
 
-/// Where the tasks of a region run.
+/// The placement of a region's tasks on workers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placed {
-    /// Each subtask of each task's root operator.
+    /// The worker of each subtask, keyed by the subtask of the task's head operator.
     pub tasks: BTreeMap<SubtaskId, WorkerId>,
-    /// How many slots the region takes of each worker that it is on.
+    /// How many slots the region uses on each of its workers.
     pub slots: BTreeMap<WorkerId, u32>,
 }
 
-/// Why there is no placement, in words for a person.
+/// A human-readable reason why no placement exists.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Unplaceable(pub String);
 
-/// Tasks of one constraint, which share slots.
+/// Tasks with the same constraint, which share slots.
 struct Group<'a> {
     constraint: &'a Constraint,
     tasks: Vec<&'a Task>,
-    /// Of its widest task.
+    /// The number of slots: the highest parallelism among the group's tasks.
     slots: u32,
 }
 
 impl Group<'_> {
-    /// What slot `index` runs.
+    /// The subtasks that slot `index` runs.
     fn members(&self, index: u32) -> impl Iterator<Item = SubtaskId> + '_ {
         let wide_enough = self.tasks.iter().filter(move |task| index < task.parallelism);
         wide_enough.map(move |task| SubtaskId { operator: task.root, index })
     }
 
-    /// The worker that ran most of what slot `index` runs; of equals the first.
+    /// The worker that previously ran most of the subtasks of slot `index`. Ties go to the first.
     fn home<'p>(&self, index: u32, previous: &'p BTreeMap<SubtaskId, WorkerId>) -> Option<&'p WorkerId> {
         let mut counts: BTreeMap<&WorkerId, usize> = BTreeMap::new();
         for worker in self.members(index).filter_map(|member| previous.get(&member)) {
@@ -82,7 +81,7 @@ impl Group<'_> {
     }
 }
 
-/// Places the tasks of one region. `previous`: where its subtasks ran last, as [`Placed::tasks`] says it.
+/// Assigns the tasks of one region to workers. `previous` is where its subtasks last ran, in the form of [`Placed::tasks`].
 pub fn place(
     tasks: &[&Task],
     workers: &[WorkerView],
@@ -125,7 +124,7 @@ fn groups<'a>(tasks: &[&'a Task]) -> Vec<Group<'a>> {
     by_constraint.into_values().collect()
 }
 
-/// `short`: groups that together need more slots than all workers that match any of them have.
+/// Builds the error message. `short` are the groups that together need more slots than all their matching workers have.
 fn unplaceable(groups: &[Group], short: &[usize], workers: &[&WorkerView]) -> Unplaceable {
     let short = || short.iter().map(|g| &groups[*g]);
     let needs: Vec<String> = short().map(|group| format!("{} in {}", slots(group.slots), group.constraint)).collect();

@@ -1,5 +1,5 @@
-//! Placements against what they promise: capacity, constraints, stability, evenness, and that one is found whenever there is
-//! one, by Hall's condition over every set of groups.
+//! Tests of the scheduler's guarantees: capacity, constraints, stability, balance, and that a placement is found
+//! whenever one exists, checked by Hall's condition over every set of groups.
 
 use super::*;
 use ef_proto::ids::OperatorId;
@@ -45,7 +45,7 @@ fn fresh(tasks: &[Task], workers: &[WorkerView]) -> Placed {
     placed(tasks, workers, &Placed::default()).expect("there is room")
 }
 
-/// (worker, slots) of a placement.
+/// The (worker, slot count) pairs of a placement.
 fn slots_of(placed: &Placed) -> Vec<(&str, u32)> {
     placed.slots.iter().map(|(worker, slots)| (worker.0.as_str(), *slots)).collect()
 }
@@ -71,15 +71,15 @@ fn tasks_of_different_constraints_share_no_slot() {
 }
 
 #[test]
-fn relatively_most_free_slots_come_first() {
+fn largest_free_share_is_preferred() {
     let half = WorkerView { taken: 4, ..worker("half", 8) };
     let tasks = [task(1, 3, &anywhere())];
-    // 3 of 4, then 4 of 8 and 2 of 4, where the one without slots of the region comes first.
+    // Free shares: first 3 of 4, then a tie of 4 of 8 and 2 of 4, which goes to the worker without slots of this region.
     assert_eq!(slots_of(&fresh(&tasks, &[half, worker("whole", 4)])), [("half", 1), ("whole", 2)]);
 }
 
 #[test]
-fn those_with_the_least_choice_are_placed_first() {
+fn most_constrained_groups_are_placed_first() {
     let workers = [at(Tier::Cloud, "a", worker("a", 1)), at(Tier::Cloud, "b", worker("b", 1))];
     for (plant, other) in [("a", "b"), ("b", "a")] {
         let narrow = constraint(None, &format!("plant={plant}"));
@@ -103,12 +103,12 @@ fn a_cordoned_worker_keeps_nothing() {
 }
 
 #[test]
-fn what_runs_stays_also_beside_emptier_workers() {
+fn running_subtasks_stay_despite_emptier_workers() {
     let tasks = [task(1, 4, &anywhere())];
     let before = fresh(&tasks, &[worker("a", 4)]);
     let after = placed(&tasks, &[worker("a", 4), worker("b", 8)], &before).expect("there is room");
     assert_eq!(after, before);
-    // More of it goes to where room is.
+    // Additional subtasks go to the workers with free slots.
     let wider = placed(&[task(1, 6, &anywhere())], &[worker("a", 4), worker("b", 8)], &before).expect("there is room");
     assert_eq!(slots_of(&wider), [("a", 4), ("b", 2)]);
     assert!(before.tasks.iter().all(|(subtask, worker)| wider.tasks[subtask] == *worker));
@@ -124,7 +124,7 @@ fn a_slot_stays_where_most_of_it_ran() {
 }
 
 #[test]
-fn running_work_makes_room_only_where_nothing_else_can() {
+fn running_subtasks_move_only_as_a_last_resort() {
     let (a, b) = (at(Tier::Cloud, "a", worker("a", 1)), at(Tier::Cloud, "b", worker("b", 1)));
     let wide = task(1, 1, &anywhere());
     let before = fresh(std::slice::from_ref(&wide), std::slice::from_ref(&a));
@@ -137,7 +137,7 @@ fn running_work_makes_room_only_where_nothing_else_can() {
 }
 
 #[test]
-fn what_does_not_fit_is_said_in_words() {
+fn placement_error_explains_what_does_not_fit() {
     let gateways = constraint(Some(Tier::Gateway), "plant=a");
     let gate = |id: &str, slots: u32, taken: u32, cordoned: bool| {
         at(Tier::Gateway, "a", WorkerView { taken, cordoned, ..worker(id, slots) })
@@ -214,7 +214,7 @@ fn any_tasks() -> impl Strategy<Value = Vec<Task>> {
     prop::collection::vec((1..5u32, any_constraint()), 1..5).prop_map(numbered)
 }
 
-/// The widest task of each constraint.
+/// The highest parallelism for each constraint.
 fn widths(tasks: &[Task]) -> Vec<(Constraint, u32)> {
     let mut widths: BTreeMap<Constraint, u32> = BTreeMap::new();
     for task in tasks {
@@ -224,7 +224,7 @@ fn widths(tasks: &[Task]) -> Vec<(Constraint, u32)> {
     widths.into_iter().collect()
 }
 
-/// Hall: there is an assignment if and only if no set of groups needs more than the workers that fit any of it have.
+/// Hall's condition: an assignment exists if and only if no set of groups needs more slots than its matching workers have.
 fn is_possible(needs: &[(Constraint, u32)], room: &[(&WorkerView, u32)]) -> bool {
     (0..1usize << needs.len()).all(|set| {
         let chosen: Vec<_> = (0..needs.len()).filter(|i| set >> i & 1 == 1).map(|i| &needs[i]).collect();
@@ -239,14 +239,14 @@ fn room(workers: &[WorkerView]) -> Vec<(&WorkerView, u32)> {
     workers.iter().map(|worker| (worker, room(worker))).collect()
 }
 
-/// Everything that any placement promises.
+/// Checks the invariants of every placement.
 fn check(tasks: &[Task], workers: &[WorkerView], placed: &Placed) -> Result<(), TestCaseError> {
     let subtasks: Vec<SubtaskId> = placed.tasks.keys().copied().collect();
     let mut expected: Vec<SubtaskId> = tasks.iter().flat_map(Task::subtasks).collect();
     expected.sort();
     prop_assert_eq!(subtasks, expected);
     let view = |id: &WorkerId| workers.iter().find(|worker| worker.id == *id).expect("one of ours");
-    // Slot j of a constraint, by where its subtasks are: one place each.
+    // All subtasks of slot j of a constraint must be on the same worker.
     let mut slots: BTreeMap<(Constraint, u32), WorkerId> = BTreeMap::new();
     for task in tasks {
         for subtask in task.subtasks() {
@@ -276,7 +276,7 @@ proptest! {
     fn a_placement_is_found_exactly_if_there_is_one(
         tasks in any_tasks(), workers in any_workers(), earlier in any_workers(), shift in 0..3u32,
     ) {
-        // Wherever it ran before, possibly narrower or wider.
+        // Start from an arbitrary previous placement, possibly with a different parallelism.
         let narrower: Vec<Task> =
             tasks.iter().map(|t| Task { parallelism: (t.parallelism + 1).saturating_sub(shift).max(1), ..t.clone() }).collect();
         let previous = placed(&narrower, &earlier, &Placed::default()).unwrap_or_default();
@@ -291,7 +291,7 @@ proptest! {
     fn nothing_moves_without_a_cause(tasks in any_tasks(), workers in any_workers(), order in any::<prop::sample::Index>()) {
         let Ok(first) = placed(&tasks, &workers, &Placed::default()) else { return Ok(()) };
         prop_assert_eq!(placed(&tasks, &workers, &first), Ok(first.clone()));
-        // Nor does it matter in which order the facts come.
+        // The order of the inputs does not matter either.
         let (mut tasks, mut workers) = (tasks, workers);
         let by = order.index(tasks.len());
         tasks.rotate_left(by);
@@ -304,7 +304,7 @@ proptest! {
         let Ok(before) = placed(&tasks, &workers, &Placed::default()) else { return Ok(()) };
         let lost = workers[lost.index(workers.len())].id.clone();
         let workers: Vec<WorkerView> = workers.into_iter().filter(|worker| worker.id != lost).collect();
-        // What is left to place, and what is left of the room.
+        // The slots that must be placed again, and the remaining free capacity.
         let mut needs = Vec::new();
         for (constraint, width) in widths(&tasks) {
             let widest = tasks.iter().find(|t| t.constraint == constraint && t.parallelism == width).expect("is one");

@@ -1,4 +1,4 @@
-//! Carries out what the [`Steward`] decides: writes the wanted jobs to the disk, asks the leader, and hands reports to the link.
+//! Executes the actions of the [`Steward`]: writes the desired jobs to disk, calls the leader, and passes reports to the link.
 
 use super::link::Link;
 use super::parent::Parent;
@@ -22,10 +22,11 @@ use tokio::time::{MissedTickBehavior, interval};
 
 const WANTED: &str = "wanted.json";
 const TICK: Duration = Duration::from_secs(1);
-/// What the parent has said and the steward has not heard yet.
+/// Capacity of the queue of events from the parent to the reconciler.
 const EVENTS: usize = 16;
 
-/// Runs what the parent wants until the result is dropped. `up` has the way to the parent while that answers.
+/// Runs the jobs that the parent requests until the returned tasks are dropped. `up` holds the connection to the parent
+/// while that is reachable.
 pub fn start(parent: Parent, handle: &Handle, clocks: Clocks, up: watch::Sender<Option<Above>>) -> JoinSet<()> {
     let path = parent.directory.join(WANTED);
     let steward = Steward::new(&parent.site, load(&path));
@@ -66,20 +67,20 @@ pub fn start(parent: Parent, handle: &Handle, clocks: Clocks, up: watch::Sender<
     tasks
 }
 
-/// Whether the site has jobs from above.
+/// Whether the site has jobs from its parent.
 pub(super) fn has_jobs(directory: &Path) -> bool {
     !load(&directory.join(WANTED)).jobs.is_empty()
 }
 
-/// Changes the list of wanted jobs on the disk, before the steward reads it.
+/// Modifies the list of desired jobs on disk, before the reconciler reads it.
 pub(super) fn change_wanted(directory: &Path, change: impl FnOnce(&mut Wanted)) -> Result<(), Error> {
     let path = directory.join(WANTED);
     let mut wanted = load(&path);
     change(&mut wanted);
-    write_private(&path, &serde_json::to_string(&wanted).expect("plain data"))
+    write_private(&path, &serde_json::to_string(&wanted).expect("plain data always serializes"))
 }
 
-/// A list that cannot be read is as good as none: jobs run on, and the parent sends it again.
+/// Loads the desired jobs. An unreadable list is treated as empty: jobs keep running, and the parent resends it.
 fn load(path: &Path) -> Wanted {
     let read = match std::fs::read(path) {
         Ok(text) => serde_json::from_slice(&text).map_err(|e| e.to_string()),
@@ -89,7 +90,7 @@ fn load(path: &Path) -> Wanted {
     read.unwrap_or_else(|error| {
         tracing::error!(
             error,
-            "{} cannot be read; jobs from above run on until the parent has sent it again",
+            "{} cannot be read; the parent's jobs keep running until the parent has sent it again",
             path.display()
         );
         Wanted::default()
@@ -97,13 +98,15 @@ fn load(path: &Path) -> Wanted {
 }
 
 async fn ask(action: Action, handle: Handle, path: PathBuf) -> Result<Answer, Error> {
-    let other = || Error::new(Code::Internal, "the leader has answered another question");
+    let other = || Error::new(Code::Internal, "the leader has sent an unexpected response");
     match action {
         Action::Keep(wanted) => {
-            let text = serde_json::to_string(&wanted).expect("plain data");
+            let text = serde_json::to_string(&wanted).expect("plain data always serializes");
             let written = tokio::task::spawn_blocking(move || write_private(&path, &text)).await;
             let kept = written.map_err(|e| Error::new(Code::Internal, e.to_string())).flatten();
-            kept.inspect_err(|error| tracing::error!(%error, "what the parent wants is not on the disk, and waits"))?;
+            kept.inspect_err(
+                |error| tracing::error!(%error, "cannot store the parent's job list; it is applied once it is on disk"),
+            )?;
             Ok(Answer::Kept)
         }
         Action::ListJobs => {
@@ -120,7 +123,9 @@ async fn ask(action: Action, handle: Handle, path: PathBuf) -> Result<Answer, Er
         }
         Action::Submit(request) => {
             let (name, submitted) = (request.name.clone(), handle.call(Request::Submit(request)).await);
-            match submitted.inspect_err(|error| tracing::warn!(%error, "job `{name}` from above does not start"))? {
+            match submitted
+                .inspect_err(|error| tracing::warn!(%error, "job `{name}` from the parent does not start"))?
+            {
                 Response::Submit(taken) => Ok(Answer::Submitted(taken.job, taken.revision)),
                 _ => Err(other()),
             }
@@ -136,9 +141,9 @@ async fn ask(action: Action, handle: Handle, path: PathBuf) -> Result<Answer, Er
             handle.call(Request::StopJob(request)).await.map(|_| Answer::Taken)
         }
         Action::Hold { job, hold } => {
-            tracing::info!(job, hold, "the parent has stopped this job with a savepoint, or goes on from that");
+            tracing::info!(job, hold, "the parent has stopped this job with a savepoint, or resumes from that");
             handle.call(Request::Hold { job: JobId(job), hold }).await.map(|_| Answer::Taken)
         }
-        Action::Report(_) => unreachable!("a report is no question"),
+        Action::Report(_) => unreachable!("a report has no response"),
     }
 }

@@ -1,8 +1,8 @@
-//! The connection to the parent: dials its addresses in turn, for ever, says Hello, and carries texts down and reports up. When
-//! the site's certificate is replaced, the connection begins anew with it.
+//! The connection to the parent: tries its addresses in turn, forever, sends Hello, then receives SQL and sends
+//! reports. When the site's certificate is replaced, it reconnects with the new one.
 //!
-//! The link may be paid for by the byte. While it is silent the parent asks for a sign of life now and then, and that is all: the
-//! site listens, and asks only if nothing comes. What is on its way has to arrive sooner.
+//! The link may be metered. While it is idle, the only traffic is the parent's occasional keepalive; the site just
+//! listens, and probes only if nothing arrives. Data in flight has a shorter timeout.
 
 use super::parent::Parent;
 use super::relay::Above;
@@ -29,28 +29,28 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, Streaming};
 
 const CONNECT: Duration = Duration::from_secs(10);
-/// The time from the Hello to the Welcome.
+/// Timeout from the Hello to the Welcome.
 const WELCOME: Duration = Duration::from_secs(10);
-/// A mobile link that stands still for some seconds is not given up, nor one that is slow: what was sent reaches the parent's
-/// machine within this time, or in part.
+/// Timeout for sent data to reach the parent's machine, at least in part. It is long enough for a mobile link that
+/// stalls for several seconds or is slow.
 const ARRIVAL: Duration = Duration::from_secs(30);
-/// A parent that has nothing to say asks for a sign of life every 45 s, an older one every 2 s.
+/// Idle time after which the site probes the parent. An idle parent sends a keepalive every 45 s, an older version every 2 s.
 const SILENCE: Duration = Duration::from_secs(55);
-/// An answer may wait behind a megabyte of rows.
+/// Timeout for the reply to a probe, which may be queued behind a megabyte of rows.
 const ANSWER: Duration = Duration::from_secs(60);
-/// Pauses between two rounds over all addresses.
+/// Backoff between two rounds of connection attempts to all addresses.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
-/// Reports that HTTP/2 has no room for yet.
+/// Number of reports buffered while HTTP/2 flow control blocks them.
 const REPORTS: usize = 1;
-/// The size of an order: a job's text with what is said of its model files. The parent accepts 16 MiB from people.
+/// Maximum size of a command: a job's SQL with the metadata of its model files. The parent accepts 16 MiB from users.
 const ORDER_BYTES_MAX: usize = 32 << 20;
 
 pub(super) struct Link {
     pub parent: Parent,
     pub clocks: Clocks,
     pub events: mpsc::Sender<Event>,
-    /// Only the latest one is sent.
+    /// The site's state reports. Only the latest one is sent.
     pub reports: watch::Receiver<Option<SiteState>>,
     pub up: watch::Sender<Option<Above>>,
 }
@@ -59,7 +59,7 @@ impl Link {
     pub async fn run(mut self) {
         let member = match self.parent.member(&self.clocks).await {
             Ok(member) => member,
-            Err(error) => return tracing::error!(%error, "this site goes on without its parent until the next start"),
+            Err(error) => return tracing::error!(%error, "this site continues without its parent until the next start"),
         };
         let mut random = SmallRng::seed_from_u64(self.parent.boot);
         let (mut pause, mut told) = (PAUSE_MIN, BTreeMap::new());
@@ -77,24 +77,25 @@ impl Link {
                     }
                     (pause, told) = (PAUSE_MIN, BTreeMap::new());
                 }
-                // A reason is logged once, until the parent has been reached again.
+                // Log each reason only once, until the parent has been reached again.
                 let reason = ended.message;
                 if told.get(&url) != Some(&reason) {
                     tracing::warn!(
-                        "not connected with the parent at {url}: {reason}; this site works on and tries again"
+                        "not connected with the parent at {url}: {reason}; this site keeps running and tries \
+                         again"
                     );
                     told.insert(url, reason);
                 }
             }
-            // Many sites lose their parent at once; they need not all come back at once.
+            // Add jitter, so that the many sites that lose their parent at once do not all reconnect at once.
             sleep(pause.mul_f64(random.random_range(0.5..=1.0))).await;
             pause = (pause * 2).min(PAUSE_MAX);
         }
     }
 
-    /// One connection to its end, and why it ended.
+    /// Runs one connection until it ends, and returns the reason.
     async fn session(&mut self, url: &str, member: Option<&Member>, welcomed: &mut bool) -> Error {
-        // Subscribed before the certificate is taken, so that no replacement is missed.
+        // Subscribe before reading the certificate, so that no replacement is missed.
         let mut changes = member.map(|member| member.current().changes());
         let replaced = async {
             if let Some(changes) = &mut changes
@@ -118,14 +119,14 @@ impl Link {
         let (channel, heard) = connected.map_err(|_| silent(CONNECT))?.map_err(broken)?;
         let (reports, sent) = mpsc::channel(REPORTS);
         let report = |body| SiteReport { body: Some(body) };
-        let gone = |_| unavailable("it takes no reports");
+        let gone = |_| unavailable("it accepts no reports");
         reports.send(report(Body::Hello(self.parent.hello()))).await.map_err(gone)?;
         let mut client = SitesClient::new(channel.clone()).max_decoding_message_size(ORDER_BYTES_MAX);
         let opened = timeout(WELCOME, client.link(ReceiverStream::new(sent))).await.map_err(|_| silent(WELCOME))?;
         if let Some(member) = member {
             match &opened {
                 Ok(answer) => member.was_answered(answer.metadata().get(ROOT_KEY).and_then(|root| root.to_str().ok())),
-                // A status with a source was made here: the connection broke when the parent had seen the certificate.
+                // A status with a source is a local transport error: the connection broke after the parent saw the certificate.
                 Err(status) if std::error::Error::source(status).is_some() => member.was_refused(),
                 Err(_) => {}
             }
@@ -133,23 +134,23 @@ impl Link {
         let mut orders = opened.map_err(|status| Error::from_status(&status))?.into_inner();
         let first = timeout(WELCOME, next(&mut orders)).await.map_err(|_| silent(WELCOME))??;
         let Some(Order::Welcome(welcome)) = first.and_then(|order| order.body) else {
-            return Err(unavailable("its first word is no Welcome"));
+            return Err(unavailable("its first message is not a Welcome"));
         };
         tracing::info!("connected with the parent at {url} as the site `{}`", self.parent.site);
         *welcomed = true;
         let room = Arc::new(Semaphore::new((welcome.streams as usize).min(Semaphore::MAX_PERMITS)));
         self.up.send_replace(Some(Above { way, url: url.to_string(), channel: channel.clone(), room }));
-        // What was to be said to an earlier connection.
+        // Discard any report that was meant for an earlier connection.
         self.reports.mark_unchanged();
         let events = &self.events;
-        let tell = |event| async { events.send(event).await.map_err(|_| unavailable("this site ends")) };
+        let tell = |event| async { events.send(event).await.map_err(|_| unavailable("this site is shutting down")) };
         tell(Event::Connected { report_interval_ms: welcome.report_interval_ms }).await?;
         let down = async {
             while let Some(order) = next(&mut orders).await? {
                 match order.body {
                     Some(Order::Text(text)) => tell(Event::Text(Box::new(text))).await?,
                     Some(Order::Wanted(wanted)) => tell(Event::Wanted(wanted)).await?,
-                    // A newer parent may say more.
+                    // Ignore messages that only a newer parent sends.
                     Some(Order::Welcome(_)) | None => {}
                 }
             }
@@ -161,7 +162,7 @@ impl Link {
             while states.changed().await.is_ok() {
                 let state = states.borrow_and_update().clone();
                 if let Some(mut state) = state {
-                    // There may be many, which seldom change.
+                    // Omit the child sites if they are unchanged: there may be many, and they rarely change.
                     if state.below == below {
                         state.below = None;
                     } else {
@@ -170,7 +171,7 @@ impl Link {
                     reports.send(report(Body::State(state))).await.map_err(gone)?;
                 }
             }
-            Err(unavailable("this site ends"))
+            Err(unavailable("this site is shutting down"))
         };
         tokio::select! {
             ended = down => ended,
@@ -180,11 +181,11 @@ impl Link {
     }
 }
 
-/// Waits until the parent is silent, and does not answer either.
+/// Waits until the parent is silent and does not answer a probe either.
 async fn lost(heard: &Heard, channel: Channel) {
     loop {
         heard.silent_for(SILENCE).await;
-        // Any answer, also a refusal, shows that the coordinator above is there.
+        // Any response, even an error, shows that the parent is alive.
         let mut client = AccessClient::new(channel.clone());
         let answer = client.who_am_i(WhoAmIRequest {});
         if timeout(ANSWER, answer).await.is_err() {
@@ -193,7 +194,7 @@ async fn lost(heard: &Heard, channel: Channel) {
     }
 }
 
-/// Whether a URL without encryption leads to a port that has it.
+/// Whether a plain `http` URL points to a port that uses TLS.
 async fn is_encrypted(url: &str) -> bool {
     let uri = url.parse::<Uri>().ok().filter(|uri| uri.scheme_str() == Some("http"));
     match uri.as_ref().and_then(|uri| Some((uri.host()?, uri.port_u16()?))) {

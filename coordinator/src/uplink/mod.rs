@@ -1,5 +1,6 @@
-//! What makes a coordinator a site: the coordinator above it, its parent. The site dials, hears which jobs are wanted, runs them
-//! through its own leader, and reports. Rows of its bridges go up the same way.
+//! The uplink, which makes a coordinator a site of a parent coordinator. The site connects, receives the desired jobs,
+//! runs them through its own leader, and reports their state. The rows of its bridges are sent over the same
+//! connection.
 
 mod driver;
 mod link;

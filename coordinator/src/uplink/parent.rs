@@ -1,5 +1,5 @@
-//! The flags about the coordinator above this one, and what the connection needs of them. They are remembered in the data
-//! directory, so that later starts need no flag.
+//! The flags for the parent coordinator, and the connection settings derived from them. They are stored in the data
+//! directory, so later starts need no flags.
 
 use super::driver::{change_wanted, has_jobs};
 use super::program::Program;
@@ -13,50 +13,50 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The flags, as they were given.
+/// The parent-related flags, as given on the command line.
 #[derive(Clone, Debug, Default)]
 pub struct Given {
-    /// Empty: the parent of the last start, if there was one.
+    /// The parent's URLs. If empty, the parent of the last start is used, if any.
     pub parent: Vec<String>,
     /// A token, or the path of a file that holds it.
     pub join: Option<String>,
     pub site: Option<String>,
     pub tier: Option<Tier>,
     pub labels: BTreeMap<String, String>,
-    /// The coordinator's certificate from outside, by which a parent may know it, too.
+    /// The coordinator's externally issued certificate, which may also authenticate it to the parent.
     pub files: Option<Files>,
     pub insecure: bool,
 }
 
-/// What the connection to a parent needs.
+/// The settings and credentials for connecting to the parent.
 pub struct Parent {
     pub site: String,
     pub tier: Tier,
     pub labels: BTreeMap<String, String>,
     pub(super) urls: Vec<String>,
-    /// What is remembered of the parent: `parent` in the data directory.
+    /// The directory with the stored parent state: `parent` in the data directory.
     pub(super) directory: PathBuf,
-    /// Names this start, and the one before.
+    /// The id of this start. `before` is the id of the previous one.
     pub(super) boot: u64,
     pub(super) before: u64,
-    /// The job inside a device's program. None: the site is no device.
+    /// The job embedded in a device's standalone binary. None if the site is not a device.
     pub(super) program: Option<Program>,
     access: Access,
 }
 
-/// How the parent knows the site.
+/// How the site authenticates to the parent.
 enum Access {
-    /// There is no TLS: the site's word is enough.
+    /// No TLS: the parent trusts the name that the site reports.
     Plain,
-    /// A certificate of the parent's authority, which is renewed.
+    /// A certificate from the parent's authority, which is renewed automatically.
     Kept(Box<Kept>),
-    /// A certificate from outside.
+    /// An externally issued certificate.
     Files(Files, Current),
-    /// The site has a token, and no coordinator above has answered yet.
+    /// The site has a join token, and the parent has not answered yet.
     Joining(Box<Kept>, Token),
 }
 
-/// `site.json`: what the last start said of itself.
+/// The contents of `site.json`: the site's identity at its last start.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Site {
@@ -67,22 +67,22 @@ struct Site {
 }
 
 impl Given {
-    /// None: this coordinator has no parent. What is wrong with the flags or the token is an error at once; a parent that does
-    /// not answer is not waited for.
+    /// Resolves the flags into connection settings, or None if there is no parent. Invalid flags or an invalid token
+    /// fail immediately; an unreachable parent is not waited for.
     pub async fn settle(self, data_dir: &Path, boot: u64) -> Result<Option<Parent>, Error> {
         let directory = data_dir.join("parent");
         let mut kept = Kept::load(&directory)?;
         if self.parent.is_empty() && kept.coordinator.is_empty() {
             return match self.join {
-                Some(_) => {
-                    Err(Error::invalid("--join is for a site: say with --parent URL which coordinator is above it"))
-                }
+                Some(_) => Err(Error::invalid("--join is for a site: name its parent coordinator with --parent URL")),
                 None => Ok(None),
             };
         }
         let known = Site::load(&directory)?;
         let Some(site) = self.site.clone().or(Some(known.site.clone()).filter(|site| !site.is_empty())) else {
-            return Err(Error::invalid("--parent needs --site NAME, which is unique below it, like plant-a/line-3"));
+            return Err(Error::invalid(
+                "--parent needs --site NAME, which is unique among the parent's sites, like plant-a/line-3",
+            ));
         };
         check_site(&site).map_err(|error| Error::invalid(format!("--site: {error}")))?;
         if !known.site.is_empty() && known.site != site && has_jobs(&directory) {
@@ -101,12 +101,12 @@ impl Given {
             coordinators: &self.parent,
             join: self.join.as_deref(),
             files: files.is_some(),
-            // What is remembered was accepted before.
+            // A stored parent URL was already accepted at an earlier start.
             insecure: self.insecure || self.parent.is_empty(),
         };
         let (urls, token) = reach.check(&kept)?;
         std::fs::create_dir_all(&directory)
-            .map_err(|e| Error::new(Code::Unavailable, format!("cannot make {}: {e}", directory.display())))?;
+            .map_err(|e| Error::new(Code::Unavailable, format!("cannot create {}: {e}", directory.display())))?;
         let access = match files {
             _ if urls[0].starts_with("http:") => Access::Plain,
             Some(files) => {
@@ -138,9 +138,11 @@ async fn join(
         let newcomer = Newcomer { directory, role: Role::Site, name: site, urls, token: &token };
         match newcomer.join_now(kept).await {
             Ok(()) => {}
-            // What it has may still be good; if it is not, the connection will tell.
+            // The existing certificate may still be valid; if not, connecting will fail.
             Err(error) if kept.is_member() && error.code != Code::Invalid => {
-                tracing::warn!("the new token is not used: {error}; the site goes on with the certificate that it has");
+                tracing::warn!(
+                    "the new token is not used: {error}; the site continues with the certificate that it has"
+                );
             }
             Err(error) if passes(&error) => return Ok(Access::Joining(Box::new(kept.clone()), token)),
             Err(error) => return Err(error),
@@ -150,18 +152,19 @@ async fn join(
     Ok(Access::Kept(Box::new(kept.clone())))
 }
 
-/// A certificate names its site.
+/// Checks that the name in the certificate matches the site's name.
 fn check_name(name: &str, site: &str) -> Result<(), Error> {
     match name == site {
         true => Ok(()),
         false => Err(Error::invalid(format!(
-            "--site {site}: the certificate of this site names it `{name}`; for another name it joins anew with another token"
+            "--site {site}: the certificate of this site names it `{name}`; for another name it must join \
+             again with another token"
         ))),
     }
 }
 
 impl Parent {
-    /// Makes the site a device that runs this program, which may be another one than at the last start.
+    /// Makes the site a device that runs this embedded job, which may differ from that of the last start.
     pub fn run_program(&mut self, program: Program) -> Result<(), Error> {
         let directory = &self.directory;
         program.settle(directory, |change| change_wanted(directory, change))?;
@@ -169,7 +172,8 @@ impl Parent {
         Ok(())
     }
 
-    /// What the site proves itself with; None without TLS. Joins if that is still to be done. An error is the parent's answer.
+    /// Returns the site's credentials, or None without TLS. Joins first if that is still pending. An error is the
+    /// parent's rejection.
     pub(super) async fn member(&mut self, clocks: &Clocks) -> Result<Option<Member>, Error> {
         let (directory, name) = (self.directory.clone(), self.site.clone());
         let kept = match std::mem::replace(&mut self.access, Access::Plain) {
@@ -210,6 +214,9 @@ impl Site {
     }
 
     fn save(&self, directory: &Path) -> Result<(), Error> {
-        write_private(&directory.join("site.json"), &serde_json::to_string_pretty(self).expect("plain data"))
+        write_private(
+            &directory.join("site.json"),
+            &serde_json::to_string_pretty(self).expect("plain data always serializes"),
+        )
     }
 }

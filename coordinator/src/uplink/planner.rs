@@ -1,4 +1,4 @@
-//! The planner of a device, which is its parent's.
+//! Planning for a device, which delegates it to its parent.
 
 use super::relay::Above;
 use crate::leader::Planner;
@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The pause after a call that the parent has not answered.
+/// Delay before retrying a call that the parent has not answered.
 const AGAIN: Duration = Duration::from_secs(1);
-/// A plan with the modules of its functions.
+/// Maximum size of a response: a plan with the WebAssembly modules of its functions.
 const ANSWER_BYTES_MAX: usize = 32 << 20;
 
-/// `up` has the way to the parent while that answers.
+/// A planner that calls the parent. `up` holds the connection to the parent while that is reachable.
 pub fn planner(up: watch::Receiver<Option<Above>>) -> Planner {
     Planner::Above(Arc::new(move |request| Box::pin(ask(up.clone(), request))))
 }
@@ -34,20 +34,20 @@ async fn ask(mut up: watch::Receiver<Option<Above>>, request: PlanRequest) -> Re
             },
             changed = up.changed() => match changed {
                 Ok(()) => continue,
-                // The process is about to end. An error would count as a refusal of the text.
+                // The process is exiting. Do not return an error, which would count as a rejection of the SQL.
                 Err(_) => std::future::pending().await,
             },
         };
         let error = Error::from_status(&status);
         match error.code {
-            // An older parent has no such call, or no row for it in its table of permissions.
+            // An older parent lacks this method, or has no entry for it in its permission table.
             _ if matches!(status.code(), tonic::Code::Unimplemented | tonic::Code::PermissionDenied) => {
                 return Err(Error::invalid(format!(
                     "the parent does not plan for this device ({error}); it needs a version of EdgeFlow that has `efctl build`"
                 )));
             }
             Code::Invalid => return Err(error),
-            _ => tracing::debug!(%error, "the parent has not planned a text yet"),
+            _ => tracing::debug!(%error, "the parent has not planned the SQL yet"),
         }
         tokio::time::sleep(AGAIN).await;
     }

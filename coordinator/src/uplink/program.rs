@@ -1,7 +1,8 @@
-//! The job inside a device's program, and what it changes in the job of the same name that the parent wants.
+//! The job embedded in a device's standalone binary, and how it overrides the parent's job of the same name.
 //!
-//! The later change wins. A device starts with the parent's text. A program with another text than the one before replaces it,
-//! until the parent sends a new revision. Values of variables that the program is started with hold for every text.
+//! The later change wins. A device starts with the parent's SQL. A binary whose SQL differs from the previous binary's
+//! replaces it, until the parent sends a new revision. Variable values that the binary is started with apply to every
+//! revision.
 
 use super::steward::{Text, Wanted};
 use ef_proto::error::Error;
@@ -16,15 +17,15 @@ const SEEN: &str = "program.json";
 
 #[derive(Clone, Debug, Default)]
 pub struct Program {
-    /// Name, text, models and fixed variables, and whether the text may leave state behind.
+    /// The job's name, SQL, models and fixed variables, and whether it may drop state.
     pub job: SubmitRequest,
-    /// For variables that the parent's text has no value for.
+    /// Defaults for variables that have no value in the parent's revision.
     pub defaults: BTreeMap<String, String>,
-    /// The values of this start, as they stand in SQL.
+    /// The variable values given at this start, as they appear in SQL.
     pub values: BTreeMap<String, String>,
 }
 
-/// Hashes of the job and the values of the last start.
+/// Hashes of the embedded job and of the variable values at the last start.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 struct Seen {
     job: u64,
@@ -32,7 +33,7 @@ struct Seen {
 }
 
 fn hash(value: &impl Serialize) -> u64 {
-    hash_bytes(&serde_json::to_vec(value).expect("plain data"))
+    hash_bytes(&serde_json::to_vec(value).expect("plain data always serializes"))
 }
 
 fn text_hash(request: &SubmitRequest) -> u64 {
@@ -46,8 +47,8 @@ impl Program {
         }
     }
 
-    /// Compares the program with that of the last start. `change_wanted` changes the list on the disk, which comes first: after a
-    /// crash between the two writes the same change is made again.
+    /// Compares the embedded job with that of the last start. `change_wanted` updates the job list on disk, and is
+    /// called first, so that a crash between the two writes just repeats the same change.
     pub(super) fn settle(
         &self,
         directory: &Path,
@@ -61,14 +62,14 @@ impl Program {
             Some(before) => change_wanted(&|wanted| self.change(before, wanted))?,
             None => {}
         }
-        write_private(&path, &serde_json::to_string(&now).expect("plain data"))
+        write_private(&path, &serde_json::to_string(&now).expect("plain data always serializes"))
     }
 
     fn seen(&self) -> Seen {
         Seen { job: hash(&self.job), values: hash(&self.values) }
     }
 
-    /// Makes the steward submit the job again.
+    /// Makes the reconciler submit the job again.
     fn change(&self, before: Seen, wanted: &mut Wanted) {
         for text in wanted.jobs.values_mut().filter(|text| text.request.name == self.job.name) {
             if before.job != self.seen().job {
@@ -107,7 +108,7 @@ mod tests {
         Text { revision: 3, request, here: "j".into(), ..Text::default() }
     }
 
-    /// The job `pumps` after a start of each program, with a leader that takes each text.
+    /// The job `pumps` after starting each binary in turn, with a leader that accepts every revision.
     fn after(programs: &[Program]) -> Text {
         let directory = tempfile::tempdir().expect("a directory");
         let jobs = [("a".into(), running("pumps")), ("b".into(), running("other"))].into();
@@ -125,18 +126,18 @@ mod tests {
     }
 
     #[test]
-    fn first_program_and_the_same_one_again_change_nothing() {
+    fn first_binary_and_an_unchanged_one_change_nothing() {
         assert_eq!(after(&[program("one", "x"), program("one", "x")]), running("pumps"));
     }
 
     #[test]
-    fn other_values_submit_the_text_of_the_parent_again() {
+    fn changed_values_resubmit_the_sql_of_the_parent() {
         let text = after(&[program("one", "x"), program("one", "y")]);
         assert_eq!(text, Text { here: String::new(), before: 3, ..running("pumps") });
     }
 
     #[test]
-    fn another_program_brings_its_text_which_counts_as_its_own_while_it_differs() {
+    fn new_binary_overrides_the_sql_while_it_differs_from_the_parent() {
         let text = after(&[program("one", "x"), program("two", "x")]);
         assert_eq!((text.request.sql.as_str(), text.here.as_str(), text.replaced.is_some()), ("two", "", true));
         let text = after(&[program("one", "x"), program("two", "x"), program("above", "x")]);

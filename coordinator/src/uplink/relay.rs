@@ -1,9 +1,9 @@
-//! Passes the rows of sites on, message by message: to the worker that reads them, or up to the parent. Looks only at each Hello.
-//! A message waits here until the other side takes it, and one stream that stands still holds up no other. The end of either side
-//! ends the other; the site's sender then dials again.
+//! Relays the rows of sites, message by message, to the worker that reads them or to the parent. Only each Hello is
+//! inspected. A message waits here until the other side accepts it, and a stalled stream does not block the others.
+//! When either side ends, so does the other, and the site's sender reconnects.
 //!
-//! To the parent streams share the connection of the [`link`](super::link), which costs something also while nothing is sent, and
-//! end with it. Only those for which the parent has no room there have connections of their own.
+//! Streams to the parent share the connection of the [`link`](super::link), because even an idle connection has a cost,
+//! and they end with it. Only streams beyond the parent's limit for that connection get their own.
 
 use crate::access::{Caller, Right};
 use crate::leader::{Handle, Request as Ask, Response as Answer, SourceAt};
@@ -24,30 +24,30 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status, Streaming};
 
-/// Messages of one direction that the other side has not taken yet; HTTP/2 has buffers of its own.
+/// Number of messages buffered per direction. HTTP/2 has its own buffers.
 const AHEAD: usize = 1;
-/// The time for the first Hello, and for a connection to the next place.
+/// Timeout for the first Hello, and for connecting to the next hop.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How often it is looked whether a site may still send.
+/// Interval of the check whether a sending site has been revoked.
 const LOOK: Duration = Duration::from_secs(5);
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 
-/// The connection to the parent, while it is there.
+/// The current connection to the parent.
 #[derive(Clone)]
 pub struct Above {
     pub way: Way,
     pub url: String,
     pub channel: Channel,
-    /// Has a permit for each stream that the channel may carry besides the link.
+    /// One permit for each stream that the channel may carry in addition to the control link.
     pub room: Arc<Semaphore>,
 }
 
-/// The way to where a stream is read, or a step nearer.
+/// The next hop towards the worker that reads a stream.
 struct Next {
     channel: Channel,
-    /// Held as long as the stream is part of a shared connection.
+    /// Held for as long as the stream uses a shared connection.
     _room: Option<OwnedSemaphorePermit>,
-    /// Changes when the connection to the parent has ended. None: the way does not lead there.
+    /// Changes when the connection to the parent ends. None if the next hop is not the parent.
     up: Option<watch::Receiver<Option<Above>>>,
 }
 
@@ -56,24 +56,24 @@ impl Next {
         if let Some(up) = &mut self.up
             && up.changed().await.is_ok()
         {
-            return Status::unavailable("the connection to the coordinator above has ended");
+            return Status::unavailable("the connection to the parent coordinator has ended");
         }
-        // It leads elsewhere, or nothing will follow that connection.
+        // The next hop is not the parent, or the uplink has shut down, so there is nothing to wait for.
         std::future::pending().await
     }
 }
 
 type Answers = mpsc::Sender<Result<Down, Status>>;
 
-/// One for the coordinator.
+/// Relays bridge streams from sites to a worker or to the parent. There is one per coordinator.
 #[derive(Clone)]
 pub struct Relay {
     handle: Handle,
-    /// The way to the sources of the worker in this process.
+    /// The connection to the sources of the worker in this process.
     local: Option<Way>,
-    /// Has the certificate with which workers are dialled; None: there is no TLS.
+    /// Provides the certificate for connecting to workers. None without TLS.
     security: Option<Arc<Security>>,
-    /// None while the parent does not answer.
+    /// The connection to the parent. None while the parent is unreachable.
     up: watch::Receiver<Option<Above>>,
 }
 
@@ -98,12 +98,12 @@ impl Relay {
         let mut next = self.source(&stream).await?;
         let mut client = BridgeClient::new(next.channel.clone()).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
         let (forward, forwarded) = mpsc::channel(AHEAD);
-        forward.send(first).await.expect("it has room for one");
+        forward.send(first).await.expect("the channel has capacity for one message");
         let up = async {
             while let Some(message) = ups.message().await? {
                 check(&message, &stream, caller.as_deref())?;
                 if forward.send(message).await.is_err() {
-                    // The answers tell why.
+                    // The response stream will report the reason.
                     std::future::pending::<()>().await;
                 }
             }
@@ -127,7 +127,7 @@ impl Relay {
         }
     }
 
-    /// Waits until a site that has a certificate is shut out.
+    /// Waits until the calling site's certificate is revoked.
     async fn revoked(&self, caller: Option<&Caller>) -> Status {
         let Some(Caller { right: Right::Member(Role::Site), name, .. }) = caller else {
             return std::future::pending().await;
@@ -154,18 +154,18 @@ impl Relay {
                 (way, format!("http://{address}"))
             }
             Answer::Source(SourceAt::Above) => return self.above().await,
-            _ => return Err(Error::new(Code::Internal, "the leader has answered another question").into()),
+            _ => return Err(Error::new(Code::Internal, "the leader has sent an unexpected response").into()),
         };
         Ok(Next { channel: dial(&way, &url, Some(KEEPALIVE_EVERY)).await?, _room: None, up: None })
     }
 
     async fn above(&self) -> Result<Next, Status> {
         let mut up = self.up.clone();
-        let none = "nothing here reads this stream, and no coordinator above is connected";
+        let none = "nothing here reads this stream, and no parent coordinator is connected";
         let above = up.borrow_and_update().clone().ok_or_else(|| Status::unavailable(none))?;
         let (channel, room) = match above.room.clone().try_acquire_owned() {
             Ok(room) => (above.channel, Some(room)),
-            // The parent asks for signs of life, and the stream ends with the link.
+            // No keepalive is needed: the parent sends its own, and the stream ends with the link.
             Err(_) => (dial(&above.way, &above.url, None).await?, None),
         };
         Ok(Next { channel, _room: room, up: Some(up) })
@@ -173,7 +173,7 @@ impl Relay {
 }
 
 async fn dial(way: &Way, url: &str, keepalive: Option<Duration>) -> Result<Channel, Status> {
-    let failed = |why: String| Status::unavailable(format!("no way to {url}: {why}"));
+    let failed = |why: String| Status::unavailable(format!("cannot reach {url}: {why}"));
     let endpoint = Endpoint::from_shared(url.to_string()).map_err(|e| failed(causes(&e)))?;
     let mut endpoint = endpoint.connect_timeout(PATIENCE).tcp_nodelay(true);
     if let Some(interval) = keepalive {
@@ -183,7 +183,7 @@ async fn dial(way: &Way, url: &str, keepalive: Option<Duration>) -> Result<Chann
     connected.map_err(|_| failed("no answer".into()))?.map_err(|e| failed(causes(&e)))
 }
 
-/// A site speaks for itself and for those below it, and stays with one stream.
+/// Checks that a site sends only for itself and its descendants, and only one stream per call.
 fn check(message: &Up, stream: &str, caller: Option<&Caller>) -> Result<(), Status> {
     let Some(Body::Hello(hello)) = &message.body else { return Ok(()) };
     if hello.stream != stream {
@@ -202,14 +202,14 @@ fn check(message: &Up, stream: &str, caller: Option<&Caller>) -> Result<(), Stat
 impl bridge_server::Bridge for Relay {
     type LinkStream = ReceiverStream<Result<Down, Status>>;
 
-    /// The stream opens at once; what comes of the Hello is told on it.
+    /// Opens the response stream immediately. The outcome of the Hello is reported on it.
     async fn link(&self, request: Request<Streaming<Up>>) -> Result<Response<Self::LinkStream>, Status> {
         let caller = request.extensions().get::<Arc<Caller>>().cloned();
         let (out, answers) = mpsc::channel(AHEAD);
         let relay = self.clone();
         tokio::spawn(async move {
             if let Err(status) = relay.pass(caller, request.into_inner(), &out).await {
-                // The site may have gone.
+                // The site may have disconnected.
                 let _ = out.send(Err(status)).await;
             }
         });

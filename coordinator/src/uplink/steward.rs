@@ -1,11 +1,11 @@
-//! Which jobs from above this site runs: pure, `step(event, now) -> action`.
+//! The site's reconciler, which decides which of the parent's jobs run here. A pure state machine: `step(event, now) -> action`.
 //!
-//! What the parent wants is on the disk before it is acted on, and is acted on without the parent. The steward compares it with
-//! the leader's own list of jobs and asks the leader for one change at a time, as a user would. A crash loses only that
-//! question: it is asked again, and the leader knows a job from above by its id. A text that the leader has taken is not
-//! submitted again, unless the job went back to the text before; so a job that ends here stays ended until the parent has
-//! another text for it. Only a parent that knows a job ends it, and what it has ended stays so, also under a parent that has
-//! lost its memory since.
+//! The desired state is written to disk before it is acted on, and is applied even without the parent. The reconciler
+//! compares it with the leader's own job list and requests one change at a time, as a user would. A crash loses only
+//! that request: it is repeated, and the leader recognizes a parent's job by its id. A revision that the leader has
+//! accepted is not submitted again unless the job was rolled back, so a job that ends here stays ended until the parent
+//! has a new revision. Only a parent that knows a job can end it, and the job stays ended even if the parent later
+//! loses its state.
 
 use ef_proto::error::{Code, Error};
 use ef_proto::ids::JobId;
@@ -17,25 +17,25 @@ use ef_proto::{job_state, rpc};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The pause between two reports, whatever changes.
+/// Minimum interval between two reports, however much changes.
 const REPORT_MS_MIN: u64 = 1_000;
-/// A site where nothing changes says so now and then: the link may be paid for by the byte.
+/// Interval between reports while nothing changes. It is long because the link may be metered.
 const REPORT_MS_MAX: u64 = 600_000;
-/// Pauses before something that failed is tried again.
+/// Backoff bounds for retrying a failed action.
 const PAUSE_MS_MIN: u64 = 1_000;
 const PAUSE_MS_MAX: u64 = 60_000;
 
-const OWN_TEXT: &str = "runs the text of its program, which is not the one submitted here";
+const OWN_TEXT: &str = "runs the SQL of its binary, which is not the one submitted here";
 
-/// What the parent wants, as it is on the disk.
+/// The jobs that the parent wants this site to run, as stored on disk.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Wanted {
-    /// The name under which the jobs were submitted. Empty: the parent has sent no list yet.
+    /// The site name under which the jobs were submitted. Empty if the parent has not sent a list yet.
     pub site: String,
-    /// The key is the job's id at the coordinator that it was submitted to.
+    /// The desired jobs, keyed by their id at the coordinator that they were submitted to.
     pub jobs: BTreeMap<String, Text>,
-    /// Those that the parent has ended, and that may still run here.
+    /// Jobs that the parent has ended and that may still be running here.
     pub ended: BTreeSet<String>,
 }
 
@@ -44,35 +44,35 @@ pub struct Wanted {
 pub struct Text {
     pub revision: u32,
     pub request: SubmitRequest,
-    /// The leader's id of the job that runs this text. Empty: the leader has not taken it yet.
+    /// The local id of the job that runs this revision. Empty if the leader has not accepted it yet.
     pub here: String,
-    /// The leader's number of this text.
+    /// The local leader's number for this revision.
     pub number: u32,
-    /// The revision that runs until the leader has taken this one.
+    /// The revision that keeps running until the leader has accepted this one.
     pub before: u32,
-    /// The job is to send its last results, and to finish.
+    /// The job should emit its last results and finish.
     pub drain: bool,
-    /// The same without results of open windows.
+    /// Like `drain`, but without emitting the results of open windows.
     pub stop: bool,
-    /// The job is to keep its state, and not to run.
+    /// The job should pause and keep its state.
     pub hold: bool,
-    /// The hash of the parent's text, if the request has that of a device's program in its place.
+    /// The hash of the parent's SQL, if the request contains the SQL of a device's binary instead.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaced: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The parent has welcomed the site, and wants to hear new numbers this often.
+    /// The parent has sent its Welcome, and wants updated counters at this interval.
     Connected {
         report_interval_ms: u64,
     },
     Lost,
     Text(Box<SiteText>),
     Wanted(SiteWanted),
-    /// Time has passed; comes every second.
+    /// A timer tick, once per second.
     Tick,
-    /// The answer to the last action; a report has none.
+    /// The result of the last action. A report has no result.
     Done(Result<Answer, Error>),
 }
 
@@ -80,22 +80,22 @@ pub enum Event {
 pub enum Answer {
     Kept,
     Jobs(Vec<Job>, Standing),
-    /// The leader's id of the job, and its number of the text.
+    /// The local job id and the local revision number.
     Submitted(String, u32),
-    /// The job is about to change.
+    /// The leader has accepted the change.
     Taken,
 }
 
-/// What the parent hears besides the states of jobs.
+/// The contents of a site's report other than the states of its jobs.
 #[derive(Clone, Debug, Default)]
 pub struct Standing {
-    /// Rows that wait for the parent.
+    /// Each job's backlog of rows for the parent.
     pub backlogs: BTreeMap<JobId, rpc::Backlog>,
-    /// The tiers of the sites below this one.
+    /// The tiers of this site's descendants.
     pub tiers: Vec<String>,
-    /// Sites below this one that were deleted.
+    /// The descendant sites that were deleted.
     pub deleted: Vec<String>,
-    /// The others.
+    /// The existing descendant sites.
     pub below: Vec<SiteBelow>,
 }
 
@@ -104,14 +104,14 @@ pub enum Action {
     Keep(Wanted),
     ListJobs,
     Submit(SubmitRequest),
-    /// The leader's id of the job.
+    /// Cancels the job with this local id.
     Cancel(String),
-    /// The job sends what it has read, and finishes. With `drain` also the results of open windows.
+    /// Makes the job send the rows that it has read and finish. With `drain` it also emits open windows.
     Stop {
         job: String,
         drain: bool,
     },
-    /// The job stops at a checkpoint and keeps its state, or goes on.
+    /// Pauses the job at a checkpoint, keeping its state, or resumes it.
     Hold {
         job: String,
         hold: bool,
@@ -119,7 +119,7 @@ pub enum Action {
     Report(SiteState),
 }
 
-/// The question that the leader or the disk has not answered yet.
+/// The action whose result is still pending, from the leader or the disk.
 enum Asked {
     Keep(Wanted),
     ListJobs,
@@ -127,11 +127,11 @@ enum Asked {
     Change,
 }
 
-/// Why a text does not run.
+/// Why a revision is not running, and when to retry it.
 struct Trouble {
     revision: u32,
     reason: String,
-    /// None: it is refused.
+    /// When to retry. None if the revision was rejected permanently.
     again_at_ms: Option<u64>,
     pause_ms: u64,
 }
@@ -144,18 +144,18 @@ struct Link {
 
 pub struct Steward {
     site: String,
-    /// The list on the disk.
+    /// The desired jobs as currently stored on disk.
     kept: Wanted,
-    /// The list that is to be on the disk.
+    /// The desired jobs as they should be stored next.
     next: Wanted,
-    /// The time of the next attempt, after a failed write.
+    /// When to retry after a failed write.
     keep_again_at_ms: u64,
-    /// Texts that no list has named yet.
+    /// Revisions received from the parent that no job list has named yet.
     texts: BTreeMap<String, Text>,
-    /// The leader's jobs from above. None: it has not listed them yet.
+    /// The leader's jobs that come from the parent. None until it has listed them.
     jobs: Option<Vec<Job>>,
     standing: Standing,
-    /// The list of jobs may be out of date.
+    /// Set when the job list may be out of date.
     look: bool,
     asked: Option<Asked>,
     troubles: BTreeMap<String, Trouble>,
@@ -163,7 +163,7 @@ pub struct Steward {
 }
 
 impl Text {
-    /// The revision that runs.
+    /// The revision that is currently running.
     pub(super) fn runs(&self) -> u32 {
         if self.here.is_empty() { self.before } else { self.revision }
     }
@@ -186,7 +186,7 @@ fn leaves(job: &Job) -> bool {
 }
 
 impl Steward {
-    /// `kept` is what the disk has. A site that has got another name submits its jobs anew, for they have other ids then.
+    /// `kept` is the list stored on disk. A site that was renamed submits its jobs again, because their ids change.
     pub fn new(site: &str, kept: Wanted) -> Steward {
         let mut next = kept.clone();
         if next.site != site {
@@ -207,13 +207,14 @@ impl Steward {
         }
     }
 
-    /// Actions are carried out in their order. All but a report are answered by `Done`, and there is one of them at a time.
+    /// Handles one event. The actions must be executed in order. Every action but a report is answered by `Done`, and
+    /// only one such action is pending at a time.
     pub fn step(&mut self, event: Event, now_ms: u64) -> Vec<Action> {
         match event {
             Event::Connected { report_interval_ms } => {
                 let interval_ms = report_interval_ms.max(REPORT_MS_MIN);
                 self.link = Some(Link { interval_ms, told: None });
-                // The first report tells what waits now: the next may come when nothing does.
+                // Refresh the job list, so that the first report has the current backlog, which may be gone by the next one.
                 self.look = true;
             }
             Event::Lost => {
@@ -245,7 +246,7 @@ impl Steward {
         for SiteRevision { job, revision, drain, stop, hold } in jobs {
             self.next.ended.remove(&job);
             let known = self.next.jobs.get_mut(&job);
-            // Without the new text the old one runs on; the parent learns of it by the next report.
+            // Without the new revision's SQL, the old one keeps running; the next report shows that to the parent.
             let (has, before) = known.map_or((false, 0), |known| {
                 (known.drain, known.stop, known.hold) = (drain, stop, hold);
                 (known.revision == revision, known.runs())
@@ -259,7 +260,7 @@ impl Steward {
         }
         self.next.ended.extend(ended);
         for job in &self.next.ended {
-            // The parent may want it again before it hears that the site has dropped it.
+            // Keep the SQL: the parent may request the job again before it learns that the site has dropped it.
             if let Some(Text { revision, request, .. }) = self.next.jobs.remove(job) {
                 self.texts.entry(job.clone()).or_insert(Text { revision, request, ..Text::default() });
             }
@@ -269,7 +270,7 @@ impl Steward {
     }
 
     fn done(&mut self, answer: Result<Answer, Error>, now_ms: u64) {
-        match (self.asked.take().expect("an answer has a question"), answer) {
+        match (self.asked.take().expect("a result belongs to a pending action"), answer) {
             (Asked::Keep(written), Ok(_)) => self.kept = written,
             (Asked::Keep(_), Err(_)) => self.keep_again_at_ms = now_ms + PAUSE_MS_MIN,
             (Asked::ListJobs, Ok(Answer::Jobs(mut jobs, standing))) => {
@@ -279,25 +280,25 @@ impl Steward {
                 (self.jobs, self.standing) = (Some(jobs), standing);
             }
             (Asked::Submit { job, revision }, Ok(Answer::Submitted(here, number))) => {
-                // A newer text may have come meanwhile.
+                // A newer revision may have arrived in the meantime.
                 if let Some(text) = self.next.jobs.get_mut(&job).filter(|text| text.revision == revision) {
                     (text.here, text.number) = (here, number);
                 }
                 self.look = true;
             }
             (Asked::Submit { job, revision }, Err(error)) => {
-                // What is in the way here may go: another change of the job, a worker that is not back yet.
+                // These errors are transient, such as another change of the job or a worker that has not reconnected yet.
                 let passes =
                     matches!(error.code, Code::Unavailable | Code::NotLeader | Code::Conflict | Code::Internal);
                 self.trouble(&job, revision, error.message, passes, now_ms);
             }
-            // The next list of jobs tells what has become of it.
+            // The next job list shows the outcome.
             (Asked::ListJobs | Asked::Change | Asked::Submit { .. }, _) => {}
         }
     }
 
-    /// A text that did not start here, so that the job went back to the one before, is tried again: what was in its way may be
-    /// gone. One that was given up because the job has ended is not.
+    /// Retries a revision that failed to start here and was rolled back, since the cause may be gone. A revision that
+    /// was aborted because the job ended is not retried.
     fn look_for_return(&mut self, job: &Job, now_ms: u64) {
         let given_up = |new: &&Replacement| new.state == "GIVEN_UP" && !has_ended(job);
         let Some(new) = job.replacement.as_ref().filter(given_up) else { return };
@@ -319,7 +320,7 @@ impl Steward {
         self.troubles.insert(job.into(), Trouble { revision, reason, again_at_ms, pause_ms });
     }
 
-    /// The next question, if there is one.
+    /// The next action to request, if any.
     fn decide(&mut self, now_ms: u64) -> Option<(Action, Asked)> {
         let is_kept = self.next == self.kept;
         if !is_kept && now_ms >= self.keep_again_at_ms {
@@ -333,11 +334,11 @@ impl Steward {
         }
         let (jobs, wanted, ended) = (self.jobs.as_mut()?, &self.kept.jobs, &self.kept.ended);
         let unwanted = |job: &Job| match wanted.get(above(job)) {
-            // One that ran under another name of the site.
+            // A job that was started under the site's previous name.
             Some(text) => !text.here.is_empty() && text.here != job.id,
             None => ended.contains(above(job)),
         };
-        // One that stops may wait for a parent that no longer takes its rows.
+        // Cancel stopping jobs too: they may be waiting for a parent that no longer accepts their rows.
         let runs = |job: &Job| !has_ended(job) && job.state != "CANCELLING";
         if let Some(job) = jobs.iter_mut().find(|job| runs(job) && unwanted(job)) {
             job.state = "CANCELLING".into();
@@ -358,7 +359,7 @@ impl Steward {
         for here in jobs.iter_mut().filter(|here| !has_ended(here) && !leaves(here)) {
             let Some(text) = wanted.get(above(here)) else { continue };
             let is_refused = self.troubles.get(above(here)).is_some_and(|trouble| trouble.again_at_ms.is_none());
-            // A held job goes on with its new text, if there is one that can run here.
+            // A held (paused) job resumes with its new revision, if it has one that can run here.
             let goes_on = !text.hold && (!text.here.is_empty() || text.ends() || is_refused);
             let (state, job) = (here.state.as_str(), here.id.clone());
             let (next, action) = match state {
@@ -368,17 +369,17 @@ impl Steward {
                 "RUNNING" if text.ends() => ("STOPPING", Action::Stop { job, drain: text.drain }),
                 _ => continue,
             };
-            // Until the next list says more.
+            // Assume this state until the next job list arrives.
             here.state = next.into();
             return Some((action, Asked::Change));
         }
         None
     }
 
-    /// A report, if one is due: something but a number has changed, it is known now what waits, no row waits any more, a number
-    /// changed a while ago, or the parent has heard nothing for long.
+    /// Returns a report if one is due: something other than a counter has changed, a backlog has become known, the
+    /// backlog is empty again, a counter changed a while ago, or nothing has been sent for a long time.
     fn report(&mut self, now_ms: u64) -> Option<SiteState> {
-        // The last list of jobs may lack one that was taken just now.
+        // Wait: the last job list may lack a job that was just accepted.
         if matches!(self.asked, Some(Asked::Keep(_) | Asked::ListJobs)) {
             return None;
         }
@@ -420,7 +421,7 @@ impl Steward {
         let trouble = self.troubles.get(job);
         let refused = trouble.is_some_and(|trouble| trouble.again_at_ms.is_none());
         let state = match here {
-            // The old text runs on, or has ended.
+            // The previous revision is still running, or has ended.
             Some(here) if !(text.here.is_empty() && has_ended(here)) => here.state.as_str(),
             _ if refused => "FAILED",
             _ if text.hold => "STOPPED",
@@ -456,17 +457,17 @@ impl Steward {
     }
 }
 
-/// Whether rows wait for the parent.
+/// Whether any job has a backlog of rows for the parent.
 fn waits(state: &SiteState) -> bool {
     state.jobs.iter().any(|job| job.backlog.is_some_and(|backlog| backlog.rows > 0))
 }
 
-/// Jobs of which it is known what waits. Should the link break next, the parent would take the others for jobs without backlog.
+/// The number of jobs whose backlog is known. If the link broke now, the parent would assume that the others have none.
 fn known(state: &SiteState) -> usize {
     state.jobs.iter().filter(|job| job.backlog.is_some()).count()
 }
 
-/// The room on the disk and rates change all the time, also where nothing happens.
+/// Clears free disk space and rates, which change constantly even on an idle site.
 fn without_drift(state: &SiteState) -> SiteState {
     let job = |job: &SiteJob| {
         let backlog = job.backlog.map(|backlog| Backlog { rows_per_hour: 0, bytes_per_hour: 0, ..backlog });
@@ -475,7 +476,7 @@ fn without_drift(state: &SiteState) -> SiteState {
     SiteState { jobs: state.jobs.iter().map(job).collect(), free_bytes: 0, ..state.clone() }
 }
 
-/// What changes with each row does not make a report. That rows are lost does.
+/// Clears the counters that change with every row and so do not trigger a report. Loss messages stay, because they do.
 fn without_numbers(state: &SiteState) -> SiteState {
     let said = |losses: &Losses| Losses { said: losses.said.clone(), ..Losses::default() };
     let job = |job: &SiteJob| {
@@ -485,7 +486,7 @@ fn without_numbers(state: &SiteState) -> SiteState {
     SiteState { jobs: state.jobs.iter().map(job).collect(), free_bytes: 0, ..state.clone() }
 }
 
-/// Losses that were counted here since this place has its leader. It adds up the others.
+/// The losses counted here since this site's leader started. The parent accumulates them.
 fn counted(job: &Job) -> Losses {
     let (all, kept) = (job.losses.clone().unwrap_or_default(), job.kept_losses.clone().unwrap_or_default());
     Losses { said: all.said.clone(), ..Losses::new(&all.counts().with(&kept.counts(), u64::saturating_sub)) }

@@ -1,5 +1,5 @@
-//! The site's side against real servers on this machine: a parent that says what the test says, a leader that takes every job,
-//! and a source that answers each message.
+//! Tests of the site's side against real local servers: a scripted parent, a leader that accepts every job, and a
+//! source that answers each message.
 
 #[cfg(feature = "cluster")]
 mod join;
@@ -30,7 +30,7 @@ use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming};
 
-/// Nothing here takes that long unless it is broken.
+/// Timeout that is only reached if something is broken.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[expect(clippy::disallowed_methods, reason = "certificates are checked against the real clock")]
@@ -42,7 +42,8 @@ fn clocks() -> Clocks {
     Clocks { wall: Arc::new(now_ms), steady: Arc::new(now_ms) }
 }
 
-/// Takes every job; a stream is read where its name says, which ends at the top. The watch has the texts that it was given.
+/// A fake leader that accepts every job. A stream's name determines where it is read, at the latest in the top tier.
+/// The receiver holds the submitted SQL.
 fn leader(top: bool) -> (Handle, watch::Receiver<Vec<String>>) {
     let (sender, mut mailbox) = mpsc::channel(4);
     let (texts, given) = watch::channel(Vec::new());
@@ -72,14 +73,14 @@ fn leader(top: bool) -> (Handle, watch::Receiver<Vec<String>>) {
                 },
                 other => Err(Error::invalid(format!("{other:?}"))),
             };
-            // The caller may have gone.
+            // The caller may have disconnected.
             let _ = reply.send(answer);
         }
     });
     (Handle::new(sender), given)
 }
 
-/// A parent that passes reports to the test and orders to the site.
+/// A fake parent that forwards reports to the test and commands to the site.
 struct Parent {
     orders: Mutex<Option<mpsc::Receiver<Result<SiteOrder, Status>>>>,
     reports: mpsc::Sender<Report>,
@@ -124,7 +125,7 @@ async fn until<T>(receiver: &mut watch::Receiver<T>, holds: impl FnMut(&T) -> bo
 }
 
 #[tokio::test]
-async fn site_runs_what_its_parent_wants_and_goes_on_without_it() {
+async fn site_runs_the_jobs_of_its_parent_and_continues_without_it() {
     let directory = tempfile::tempdir().expect("a directory");
     let (incoming, address) = listen();
     let (orders, sent) = mpsc::channel(8);
@@ -165,7 +166,7 @@ async fn site_runs_what_its_parent_wants_and_goes_on_without_it() {
             break;
         }
     }
-    // The parent goes, and the next start finds everything on its disk; its leader knows nothing yet.
+    // The parent disappears. The next start finds everything on its disk, while its leader knows nothing yet.
     serving.abort();
     drop(orders);
     until(&mut connected, Option::is_none).await;
@@ -180,7 +181,7 @@ async fn site_runs_what_its_parent_wants_and_goes_on_without_it() {
 }
 
 #[tokio::test]
-async fn flags_that_cannot_be_are_refused_with_what_can() {
+async fn invalid_flags_are_refused_with_the_accepted_values() {
     let directory = tempfile::tempdir().expect("a directory");
     let parent = |url: &str| Given { parent: vec![url.into()], site: Some("a".into()), ..Given::default() };
     for (given, expected) in [
@@ -200,7 +201,7 @@ async fn flags_that_cannot_be_are_refused_with_what_can() {
     settled(Given::default(), directory.path()).await;
 }
 
-/// Answers each message with the number of its bytes; a chunk `end` ends the stream.
+/// A fake source that answers each message with its size. The chunk `end` ends the stream.
 struct Source;
 
 #[tonic::async_trait]
@@ -297,7 +298,7 @@ async fn rows_pass_from_site_to_site_up_to_the_worker_that_reads_them() {
     }
 }
 
-/// A connection to a parent at this address, with room for so many streams.
+/// A connection to a parent at this address that can carry `streams` streams.
 async fn connected(address: SocketAddr, streams: usize) -> relay::Above {
     let url = format!("http://{address}");
     let channel = Endpoint::from_shared(url.clone()).expect("a URL").connect().await.expect("it is there");
@@ -334,7 +335,7 @@ async fn rows_go_up_to_the_parent_and_wait_while_there_is_none() {
     }
 }
 
-/// Keeps its connections, and counts them.
+/// A server that keeps its connections open and counts them.
 async fn counting(accepted: TcpIncoming, count: Arc<AtomicUsize>) {
     let above = Relay::new(leader(true).0, Some(source().await), None, watch::channel(None).1);
     let counted = tokio_stream::StreamExt::map(accepted, move |stream| {
@@ -356,7 +357,7 @@ async fn streams_share_the_connection_to_the_parent_and_end_with_it() {
     let channel = Way::Inside(way).connect(&Endpoint::from_static("http://relay")).await.expect("it is there");
     let mut site = BridgeClient::new(channel);
     let mut streams = Vec::new();
-    // The third one has no room.
+    // The third stream exceeds the shared connection's limit.
     for expected in [1, 1, 2] {
         let (ups, mut answers) = open(&mut site).await;
         ups.send(hello("above/1", "s")).await.expect("it listens");
@@ -371,8 +372,8 @@ async fn streams_share_the_connection_to_the_parent_and_end_with_it() {
 }
 
 #[tokio::test]
-async fn message_waits_until_the_source_takes_it() {
-    /// Never reads.
+async fn message_waits_until_the_source_accepts_it() {
+    /// A source that never reads.
     struct Still;
     #[tonic::async_trait]
     impl bridge_server::Bridge for Still {
@@ -401,7 +402,7 @@ async fn message_waits_until_the_source_takes_it() {
             counted.fetch_add(1, Ordering::Relaxed);
         }
     });
-    // All of it runs in this thread: when nothing has moved for so many turns, nothing will.
+    // Everything runs on this thread, so after this many turns without progress there will be none.
     let (mut last, mut turns) = (0, 0);
     while turns < 1_000 {
         tokio::task::yield_now().await;

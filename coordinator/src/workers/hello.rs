@@ -1,18 +1,17 @@
-//! Whether a Hello can be true: what it says is put into names of metrics, tables and placements, and is believed from
-//! then on. Pure.
+//! Validates a worker's Hello. Its values end up in metric names, tables and placements, and are trusted from then on. No I/O.
 
 use ef_proto::error::Error;
 use ef_proto::rpc::Hello;
 
-/// As a host's name.
+/// Maximum length of a name, the same as for a host name.
 const NAME_CHARS_MAX: usize = 253;
-/// Far above what one machine has; a mistake in a unit is not.
+/// Maximum number of slots: far more than any machine has, but low enough to catch a unit mistake.
 const SLOTS_MAX: u32 = 65_536;
 const LABELS_MAX: usize = 256;
-/// Of elections; a damaged file may say more.
+/// The highest plausible election term. A damaged file may contain a higher one.
 const TERM_MAX: u64 = 1 << 48;
 
-/// The name of a worker, in a Hello and in its certificate.
+/// Validates a worker's name, as used in its Hello and in its certificate.
 pub fn check_name(id: &str) -> Result<(), Error> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     if id.is_empty() || id.len() > NAME_CHARS_MAX || !id.chars().all(plain) {
@@ -57,7 +56,7 @@ mod tests {
     use ef_proto::ids::WorkerId;
 
     #[test]
-    fn hello_that_cannot_be_true_is_refused_with_what_could() {
+    fn invalid_hello_is_refused_with_the_accepted_values() {
         assert_eq!(check(&hello("edge-7.site_1")), Ok(()));
         assert_eq!(check(&hello(&"x".repeat(253))), Ok(()));
         let with = |change: fn(&mut Hello)| {

@@ -1,4 +1,4 @@
-//! The control streams of workers: each is checked, given a number, and joined with the leader's mailbox.
+//! The control streams of workers: each is validated, numbered, and connected to the leader's mailbox.
 
 mod hello;
 mod session;
@@ -19,18 +19,18 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Of one report. An ack carries what belongs to no key as it is, and the offsets of a source with very many files, or
-/// a sink's list of them, take tens of MiB; so may the deployments of a Hello. Orders to workers, with a whole manifest
-/// in a Deploy, are of that size too: workers accept as much.
+/// Maximum size of one report. An ack carries non-keyed state inline, and the offsets of a source with very many files,
+/// or a sink's file list, take tens of MiB; so can the deployments in a Hello. Commands to workers, with a whole
+/// manifest in a Deploy, are as large, and workers accept the same size.
 pub const REPORT_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug)]
 pub struct Agents {
     handle: Handle,
     closing: watch::Receiver<bool>,
-    /// The root that signs certificates. When it changes, sessions end: workers dial again and learn of it.
+    /// The root that signs certificates. When it changes, sessions end, so that workers reconnect and learn the new one.
     signs: watch::Receiver<Option<Fingerprint>>,
-    /// After so long without a word, pings included, a worker is gone.
+    /// A worker that sends nothing for this long, not even pings, is disconnected.
     silence: Duration,
     /// How many streams have been accepted.
     sessions: AtomicU64,
@@ -52,7 +52,7 @@ impl Agents {
 impl agents_server::Agents for Agents {
     type SessionStream = ReceiverStream<Result<wire::Order, Status>>;
 
-    /// The stream opens at once; what comes of the Hello is told on it.
+    /// Opens the response stream immediately. The outcome of the Hello is reported on it.
     async fn session(
         &self,
         request: Request<Streaming<wire::Report>>,
@@ -62,15 +62,15 @@ impl agents_server::Agents for Agents {
         let (heard, silence) = (peer.map(|peer| peer.heard.clone()), self.silence);
         let address = peer.and_then(|peer| peer.address);
         let from = address.map_or_else(|| "an unknown address".into(), |address| address.to_string());
-        // A worker with a certificate speaks for itself alone.
+        // A worker with a certificate may only use the name in that certificate.
         let member = |caller: &Arc<Caller>| matches!(caller.right, Right::Member(_)).then(|| caller.name.clone());
         let name = request.extensions().get().and_then(member);
-        // One: what lies here has left the session's queue, and HTTP/2 has buffers of its own.
+        // Capacity 1: a command here has already left the session's queue, and HTTP/2 has its own buffers.
         let (out, orders) = mpsc::channel(1);
         let (handle, closing, mut signs) = (self.handle.clone(), self.closing.clone(), self.signs.clone());
         let root = *signs.borrow_and_update();
         let session = session::Session { id, from, name, handle, closing, signs, heard, silence, out };
-        // On its own: whatever becomes of the call, the leader is told of the end.
+        // Use a separate task, so that the leader learns of the session's end even if the call is dropped.
         tokio::spawn(session.run(request.into_inner()));
         let mut response = Response::new(ReceiverStream::new(orders));
         if let Some(root) = root.and_then(|root| root.to_string().parse().ok()) {
@@ -80,10 +80,9 @@ impl agents_server::Agents for Agents {
     }
 }
 
-/// A session of the worker that runs in this process, of which there is one: as over a control stream, without the
-/// stream. `number` counts its sessions.
+/// Runs a session of this process's own worker, like a control stream but over channels. `number` counts its sessions.
 pub async fn attach(handle: Handle, number: u64, mut reports: mpsc::Receiver<Report>, orders: mpsc::Sender<Order>) {
-    // Those of control streams count from the other end.
+    // Count down from the maximum, since the sessions of control streams count up.
     let session = SessionId(u64::MAX - number);
     let Some(Report::Hello(hello)) = reports.recv().await else { return };
     let worker = hello.worker.clone();
@@ -91,12 +90,12 @@ pub async fn attach(handle: Handle, number: u64, mut reports: mpsc::Receiver<Rep
     while let (Ok(()), Some(report)) = (&taken, reports.recv().await) {
         taken = handle.send(Message::Report { worker: worker.clone(), session, report }).await;
     }
-    // An error is that the leader has gone itself.
+    // An error means that the leader has stopped too.
     let _ = handle.send(Message::Disconnected { worker, session }).await;
 }
 
-/// Waits until the coordinator is going down.
+/// Waits until the coordinator shuts down.
 pub(crate) async fn closed(mut closing: watch::Receiver<bool>) {
-    // An error is that whoever could close has gone, which is the end as well.
+    // An error means that the sender was dropped, which also signals shutdown.
     let _ = closing.wait_for(|closing| *closing).await;
 }

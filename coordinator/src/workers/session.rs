@@ -1,14 +1,14 @@
-//! One worker's control stream: Hello in, then reports to the leader's mailbox and orders to the worker, until either
-//! ends it.
+//! One worker's control stream: after the Hello, reports go to the leader's mailbox and commands to the worker, until
+//! either side ends it.
 //!
-//! Promises to the leader: `Connected` comes first, then reports in order, then `Disconnected`, exactly once, however
-//! the session ended. A worker that has dialled in anew may be connected before its old session is disconnected; the
-//! session's number tells them apart.
+//! Guarantees to the leader: `Connected` comes first, then the reports in order, then `Disconnected` exactly once,
+//! however the session ended. A reconnecting worker may be connected before its old session is disconnected; the
+//! session id distinguishes the two.
 //!
-//! What it asks of the leader: to put orders with `try_send`, never to wait. A full queue means that the worker takes
-//! nothing in; the leader then drops the sender, which ends the session, and the worker dials in again and is told
-//! anew what it should hold. Dropping the sender behind a `Refused` ends the stream behind it: what is queued is still
-//! sent, unless the worker does not take it.
+//! The leader must send commands with `try_send` and never block. A full queue means that the worker is not reading;
+//! the leader then drops the sender, which ends the session, and the worker reconnects and is sent its deployments
+//! again. Dropping the sender after a `Refused` ends the stream after that message: queued commands are still sent,
+//! unless the worker does not read them.
 
 use super::{closed, hello};
 use crate::leader::{Handle, Message, SessionId};
@@ -24,43 +24,43 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
-/// For the first report.
+/// Timeout for the first report, the Hello.
 const GREETING: Duration = Duration::from_secs(5);
 
-/// For a worker to take an order when its session is to end.
+/// How long a worker has to read a command once its session is ending.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-/// Orders that a worker has not taken yet. Several for each deployment that it may hold; more than this it is not going
-/// to take.
+/// Capacity of a worker's command queue: several commands for each deployment that it may hold. A worker with more
+/// pending is not reading.
 pub(super) const ORDERS: usize = 1024;
 
 pub(super) struct Session {
     pub id: SessionId,
-    /// Address.
+    /// The worker's network address.
     pub from: String,
-    /// The worker that its certificate names.
+    /// The worker name in the peer's certificate, if it has one.
     pub name: Option<String>,
     pub handle: Handle,
     pub closing: watch::Receiver<bool>,
     pub signs: watch::Receiver<Option<Fingerprint>>,
-    /// What comes over the worker's connection. None: nobody counts it.
+    /// Tracks incoming traffic on the worker's connection. None if it is not tracked.
     pub heard: Option<Heard>,
     pub silence: Duration,
-    /// To the worker.
+    /// The outgoing stream to the worker.
     pub out: mpsc::Sender<Result<wire::Order, Status>>,
 }
 
-/// Why a session is over.
+/// Why a worker's session ended.
 enum End {
     /// The worker ended the stream, or the connection broke.
     Gone(String),
-    /// What it said cannot be taken.
+    /// The worker sent something invalid.
     Refused(Error),
-    /// The leader wants no more of it.
+    /// The leader closed the session.
     Dismissed,
-    /// The coordinator is going down.
+    /// The coordinator is shutting down.
     Closing,
-    /// Another root signs certificates.
+    /// The signing root certificate was replaced.
     Replaced,
 }
 
@@ -77,7 +77,7 @@ impl Session {
         let worker = hello.worker.clone();
         let term = AtomicU64::new(hello.term);
         let own = self.name.as_ref().is_none_or(|name| *name == worker.0);
-        let mismatch = || Error::new(Code::Denied, format!("its certificate is of another worker than `{worker}`"));
+        let mismatch = || Error::new(Code::Denied, format!("its certificate is for another worker than `{worker}`"));
         if let Err(error) = hello::check(&hello).and_then(|()| if own { Ok(()) } else { Err(mismatch()) }) {
             return self.farewell(End::Refused(error), &format!("{:?}", worker.0), hello.term).await;
         }
@@ -90,14 +90,14 @@ impl Session {
         let end = tokio::select! {
             end = inbound(&mut reports, forward) => end,
             end = outbound(queue, &self.out, &term) => end,
-            () = self.out.closed() => End::Gone("it takes no more orders".into()),
+            () = self.out.closed() => End::Gone("it accepts no more commands".into()),
             () = closed(self.closing.clone()) => End::Closing,
             Ok(()) = self.signs.changed() => End::Replaced,
             () = silent(self.heard.as_ref(), self.silence) => {
                 End::Gone(format!("nothing has come from it for {} s", self.silence.as_secs()))
             }
         };
-        // The only place that says so. If it does not arrive, the leader has gone itself.
+        // This is the only sender of `Disconnected`. If sending fails, the leader has stopped too.
         let _ = self.handle.send(Message::Disconnected { worker: worker.clone(), session: self.id }).await;
         self.farewell(end, &worker.0, term.into_inner()).await;
     }
@@ -120,12 +120,12 @@ impl Session {
                 Ok(wire::Order::from(&Order { term, body: OrderBody::Refused(error) }))
             }
         };
-        // One that does not take it in time learns from the end of the stream.
+        // Best effort: a worker that does not read this in time just sees the stream end.
         let _ = timeout(FAREWELL, self.out.send(last)).await;
     }
 }
 
-/// Waits until a worker that stands still, or whose link is half open, has said nothing for too long.
+/// Waits until a worker has been silent for too long, because it is frozen or its connection is half open.
 async fn silent(heard: Option<&Heard>, silence: Duration) {
     match heard {
         Some(heard) => heard.silent_for(silence).await,
@@ -147,14 +147,14 @@ async fn greeting(reports: &mut Streaming<wire::Report>) -> Result<Hello, End> {
 async fn next(reports: &mut Streaming<wire::Report>) -> Result<Report, End> {
     let report = reports.message().await.map_err(|status| match status.source() {
         Some(_) => End::Gone(Error::from_status(&status).message),
-        // Without a cause below it, it is about what came, not about how.
+        // A status without a source is a decoding error, not a transport error.
         None => End::Refused(Error::invalid(format!("a report does not decode: {}", status.message()))),
     })?;
     let report = report.ok_or_else(|| End::Gone("it ended the stream".into()))?;
     report.try_into().map_err(|fault: Fault| End::Refused(Error::invalid(format!("report.{fault}"))))
 }
 
-/// Waits while the mailbox is full: the worker then finds its stream full, and nobody else is held up.
+/// Forwards reports to the leader. While the mailbox is full it waits, which backpressures only this worker's stream.
 async fn inbound<F: Future<Output = Result<(), Error>>>(
     reports: &mut Streaming<wire::Report>,
     forward: impl Fn(Report) -> F,
@@ -171,8 +171,8 @@ async fn inbound<F: Future<Output = Result<(), Error>>>(
     }
 }
 
-/// Ends when the leader has dropped its side and everything before that is on its way. Keeps the highest term, for a
-/// worker does not listen to a lower one.
+/// Forwards commands until the leader has dropped its sender and the queue is drained. Tracks the highest term, because
+/// a worker ignores lower ones.
 async fn outbound(
     mut queue: mpsc::Receiver<Order>,
     out: &mpsc::Sender<Result<wire::Order, Status>>,
@@ -184,8 +184,8 @@ async fn outbound(
         loop {
             match timeout(FAREWELL, &mut sent).await {
                 Ok(Ok(())) => break,
-                Ok(Err(_)) => return End::Gone("it takes no more orders".into()),
-                // A slow link may take longer, but nobody waits for a worker that is dismissed.
+                Ok(Err(_)) => return End::Gone("it accepts no more commands".into()),
+                // A slow link may take longer, but do not wait for a worker whose session the leader has closed.
                 Err(_) if queue.sender_strong_count() == 0 => return End::Dismissed,
                 Err(_) => {}
             }

@@ -1,4 +1,4 @@
-//! Workers against a leader that is only a mailbox, over real connections.
+//! Tests of worker sessions against a bare leader mailbox, over real connections.
 
 use super::*;
 use crate::leader::Message;
@@ -29,7 +29,7 @@ pub(crate) fn hello(worker: &str) -> Hello {
     }
 }
 
-/// The rim on a free port, and the mailbox behind it.
+/// The worker service on a free port, and the mailbox that it sends to.
 struct Rig {
     mailbox: mpsc::Receiver<Message>,
     close: watch::Sender<bool>,
@@ -53,7 +53,7 @@ impl Rig {
         self.mailbox.recv().await.expect("the rim is there")
     }
 
-    /// Until the leader knows the worker.
+    /// Connects a worker and waits until the leader's mailbox has its Hello.
     async fn connect(&mut self, name: &str) -> (Worker, mpsc::Sender<Order>, SessionId) {
         let mut worker = Worker::dial(&self.address).await;
         worker.say(&Report::Hello(hello(name))).await;
@@ -73,7 +73,7 @@ impl Rig {
         }
     }
 
-    /// That nothing came before `name` connects: by then a message too many would be here.
+    /// Asserts that no message arrives before `name` connects. Any unexpected message would have arrived by then.
     async fn expect_silence_until(&mut self, name: &str) -> (Worker, mpsc::Sender<Order>, SessionId) {
         self.connect(name).await
     }
@@ -101,7 +101,7 @@ impl Worker {
         order.map(|order| order.try_into().expect("decodes"))
     }
 
-    /// The refusal that ends the stream.
+    /// Reads the refusal that ends the stream.
     async fn refusal(mut self) -> (u64, Error) {
         let order = self.order().await.expect("an order");
         assert_eq!(self.order().await, None, "the stream ends behind it");
@@ -126,7 +126,7 @@ fn order(term: u64, command: Command) -> Order {
 }
 
 #[tokio::test]
-async fn reports_and_orders_pass_in_order_and_the_end_is_told_once() {
+async fn reports_and_commands_keep_their_order_and_disconnect_is_sent_once() {
     let mut rig = Rig::new().await;
     let (mut worker, orders, first) = rig.connect("w").await;
     for term in [3, 4] {
@@ -142,7 +142,7 @@ async fn reports_and_orders_pass_in_order_and_the_end_is_told_once() {
             other => panic!("{other:?}"),
         }
     }
-    // A clean end, and one without a word.
+    // One clean shutdown, and one abrupt disconnect.
     let Worker { reports, orders: mut stream } = worker;
     drop(reports);
     rig.expect_disconnected("w", first).await;
@@ -162,7 +162,7 @@ async fn garbage_ends_the_session_with_a_refusal_that_names_it() {
     worker.reports.send(wire::Report { body: None }).await.expect("the stream is open");
     rig.expect_disconnected("w", id).await;
     let mut worker = worker;
-    // The order may have been taken before or not; if it was, the refusal has its term.
+    // The command may or may not have been sent first; if it was, the refusal has its term.
     let (term, error) = match worker.order().await {
         Some(Order { term: 9, body: OrderBody::Command { .. } }) => {
             let (term, error) = worker.refusal().await;
@@ -180,7 +180,7 @@ async fn garbage_ends_the_session_with_a_refusal_that_names_it() {
     rig.expect_silence_until("other").await;
 }
 
-/// Bytes that are no report at all.
+/// Sends bytes that do not decode as a report.
 #[tokio::test]
 async fn undecodable_bytes_are_refused_too() {
     use ef_proto::wire::generated::control::Job;
@@ -193,7 +193,7 @@ async fn undecodable_bytes_are_refused_too() {
     let codec = tonic_prost::ProstCodec::<Job, wire::Order>::default();
     let response = client.streaming(Request::new(ReceiverStream::new(stream)), path, codec).await;
     let mut orders = response.expect("the stream opens at once").into_inner();
-    // Its first field is text, where a report has a message.
+    // This message's first field is a string, where a report has a nested message.
     jobs.send(Job { id: "\u{7f}".repeat(3), ..Job::default() }).await.expect("the stream is open");
     let order: Order = orders.message().await.expect("no status").expect("an order").try_into().expect("decodes");
     match order.body {
@@ -205,7 +205,7 @@ async fn undecodable_bytes_are_refused_too() {
 }
 
 #[tokio::test]
-async fn only_a_hello_that_can_be_true_connects() {
+async fn only_a_valid_hello_connects() {
     let mut rig = Rig::new().await;
     let mut worker = Worker::dial(&rig.address).await;
     worker.say(&heartbeat(1)).await;
@@ -220,7 +220,7 @@ async fn only_a_hello_that_can_be_true_connects() {
 }
 
 #[tokio::test]
-async fn who_says_nothing_is_refused_after_a_while() {
+async fn silent_client_is_refused_after_a_timeout() {
     let mut rig = Rig::new().await;
     let worker = Worker::dial(&rig.address).await;
     let (_, error) = worker.refusal().await;
@@ -229,7 +229,7 @@ async fn who_says_nothing_is_refused_after_a_while() {
 }
 
 #[tokio::test]
-async fn leader_refuses_with_an_order_and_by_letting_go() {
+async fn leader_refuses_with_a_command_and_by_dropping_the_sender() {
     let mut rig = Rig::new().await;
     let (worker, orders, id) = rig.connect("w").await;
     let error = Error::new(Code::Conflict, "another live worker is called `w`");
@@ -241,7 +241,7 @@ async fn leader_refuses_with_an_order_and_by_letting_go() {
 }
 
 #[tokio::test]
-async fn worker_that_takes_no_orders_holds_up_nobody_and_can_be_dismissed() {
+async fn worker_that_reads_no_commands_blocks_no_other_and_can_be_dismissed() {
     let mut rig = Rig::new().await;
     let (slow, orders, id) = rig.connect("slow").await;
     let deploy = Deploy {
@@ -255,7 +255,7 @@ async fn worker_that_takes_no_orders_holds_up_nobody_and_can_be_dismissed() {
         registry: String::new(),
     };
     let big = order(3, Command::Deploy(Box::new(deploy)));
-    // Until the connection's buffers and the queue are full.
+    // Send until the connection's buffers and the queue are full.
     let mut sent = 0;
     while orders.try_send(big.clone()).is_ok() {
         sent += 1;
@@ -267,7 +267,7 @@ async fn worker_that_takes_no_orders_holds_up_nobody_and_can_be_dismissed() {
     assert_eq!(quick.order().await, Some(trigger(3)));
     quick.say(&heartbeat(1)).await;
     assert!(matches!(rig.next().await, Message::Report { .. }));
-    // Its reports still come.
+    // The blocked worker's reports still arrive.
     slow.reports.send((&heartbeat(2)).into()).await.expect("the stream is open");
     assert!(matches!(rig.next().await, Message::Report { .. }));
     drop(orders);

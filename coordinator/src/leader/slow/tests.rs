@@ -127,7 +127,7 @@ async fn immutable_settings_are_refused_with_their_current_value() {
         (format!("SET 'execution.checkpointing.dir' = '/elsewhere'; {SQL}"), "keeps its checkpoints in `/state`"),
         (
             SQL.replace("COUNT(*)", "SUM(v)"),
-            "holds state of operators that the new text does not have: `GroupAggregate(by k)`",
+            "holds state of operators that the new revision does not have: `GroupAggregate(by k)`",
         ),
         (SQL.replace("SELECT k", "SELECT nothing"), "nothing"),
     ];
@@ -492,7 +492,7 @@ async fn new_count_of_updated_rows_is_refused_unless_its_input_is_reset() {
     let nested = text(SQL.replace("SELECT k, COUNT(*) FROM a GROUP BY k", nested));
     let error = replaced(nested.clone()).await.expect_err("rows would be taken back that were never counted");
     assert!(error.message.starts_with("`GroupAggregate(by n)` is new, and `GroupAggregate(by k)` would"), "{error}");
-    assert!(error.message.ends_with("let it begin anew with --allow-non-restored-state"), "{error}");
+    assert!(error.message.ends_with("let it start from scratch with --allow-non-restored-state"), "{error}");
     let request = SubmitRequest { allow_non_restored_state: true, ..nested };
     let (_, response) = replaced(request).await.expect("both begin anew");
     let count = |is: &dyn Fn(&control::StateMapping) -> bool| {
@@ -515,12 +515,12 @@ async fn new_count_of_an_updating_table_gets_a_notice_of_missing_rows() {
     let job = Job { sql: copy, plan: plan.encode(), overrides: BTreeMap::new(), ..job().await };
     let counts = text(sql("SELECT k, COUNT(*) FROM a GROUP BY k"));
     let error = replaced_in(job.clone(), counts.clone(), None).await.expect_err("it would count what is taken back");
-    assert!(error.message.starts_with("`GroupAggregate(by k)` is new, and `Source(a)` would take back"), "{error}");
+    assert!(error.message.starts_with("`GroupAggregate(by k)` is new, and `Source(a)` would retract"), "{error}");
     let request = SubmitRequest { allow_non_restored_state: true, ..counts };
     let (_, response) = replaced_in(job, request, None).await.expect("it is allowed");
     let [notice] = &response.notices[..] else { panic!("{:?}", response.notices) };
     assert!(
-        notice.starts_with("table `a` goes on where it is: `GroupAggregate(by k)` lacks the rows before"),
+        notice.starts_with("table `a` resumes from its position: `GroupAggregate(by k)` lacks the rows before"),
         "{notice}"
     );
 }

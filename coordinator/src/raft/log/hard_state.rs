@@ -1,5 +1,5 @@
-//! What raft must not forget: the term, whom it voted for in it, and how far the log is known to be committed.
-//! Value: term u64, vote u64 (0: nobody), commit u64.
+//! Raft's hard state: the term, the vote in that term, and the highest index known to be committed. Value: term u64,
+//! vote u64 (0: no vote), commit u64.
 
 use super::seal::{seal, unknown, unseal};
 use bytes::Buf;

@@ -1,8 +1,9 @@
-//! What a node of the replicated log remembers on disk: entries after the last snapshot, the hard state, the snapshot.
+//! The on-disk state of a Raft node: the entries after the last snapshot, the hard state, and the snapshot.
 //!
-//! One file per stored thing, with its key, its bytes and a round-trip test: `entry`, `hard_state`, `snapshot`,
-//! `format`. Each value carries a checksum of ours (`seal`). The bytes are our own layout, not raft-rs' protobuf, whose
-//! encoding depends on how that crate is built. `disk` is the RocksDB below, `store` what raft-rs sees.
+//! Each kind of record has one file, with its key, its encoding and a round-trip test: `entry`, `hard_state`,
+//! `snapshot`, `format`. Each value carries our own checksum (`seal`). We use our own encoding instead of raft-rs'
+//! protobuf, whose encoding depends on how that crate is built. `disk` wraps RocksDB, and `store` implements the
+//! storage interface of raft-rs.
 
 mod disk;
 mod entry;

@@ -1,5 +1,5 @@
-//! A checksum on each stored value, over its key as well: bytes that were damaged, or that belong elsewhere, are never
-//! taken for entries. RocksDB has its own checksums below; this one also covers what happens above them.
+//! A checksum on each stored value that also covers its key, so that damaged or misplaced bytes are never mistaken for
+//! entries. RocksDB has its own checksums; this one also covers errors in the layers on top of it.
 
 use ef_proto::error::Error;
 
@@ -12,21 +12,21 @@ fn checksum(key: &[u8], payload: &[u8]) -> [u8; SEAL_BYTES] {
     crc.finalize().to_be_bytes()
 }
 
-/// The value to store: `payload` and its checksum.
+/// Appends the checksum to `payload`, giving the value to store.
 pub fn seal(key: &[u8], mut payload: Vec<u8>) -> Vec<u8> {
     let checksum = checksum(key, &payload);
     payload.extend(checksum);
     payload
 }
 
-/// The payload of a stored value; `what` names it in the error.
+/// Verifies a stored value and returns its payload. `what` names the value in the error.
 pub fn unseal<'a>(key: &[u8], value: &'a [u8], what: &str) -> Result<&'a [u8], Error> {
     let sealed = value.split_last_chunk().filter(|(payload, seal)| checksum(key, payload) == **seal);
     let (payload, _) = sealed.ok_or_else(|| Error::corrupt(format!("{what} does not match its checksum")))?;
     Ok(payload)
 }
 
-/// For sealed bytes that do not decode: not damaged, but written by something else.
+/// The error for a value with a valid checksum that cannot be decoded: it is not damaged, but was written by something else.
 pub fn unknown(what: &str) -> Error {
     Error::corrupt(format!("{what} is not in a known form"))
 }

@@ -1,6 +1,6 @@
-//! The consumer's state as of an index, with what raft needs to go on from there: the term of that entry and the group's
-//! members. There always is one; that of an empty log is at index 0 and without data.
-//! Value: index u64, term u64, four lists of members (count u32, ids u64), auto_leave u8, data.
+//! The snapshot record: the consumer's state as of an index, with the term of that entry and the group's members, which
+//! raft needs to continue from there. There is always a snapshot; an empty log's is at index 0 and has no data. Value:
+//! index u64, term u64, four lists of members (count u32, ids u64), auto_leave u8, data.
 
 use super::seal::{seal, unknown, unseal};
 use bytes::Buf;

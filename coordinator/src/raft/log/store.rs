@@ -1,9 +1,9 @@
-//! The log as raft-rs sees it (`Storage`), and the writes of the driver, each one batch.
+//! The `Storage` implementation for raft-rs, and the driver's writes, each of which is one batch.
 //!
-//! Entries are read straight from RocksDB: usually they were written a moment ago and are still in its memtable, and a
-//! copy of the tail in memory would need a bound and a rule of its own for the rest. What is asked for all the time is
-//! kept in memory: terms, bounds, hard state. Everything is read and checked once when the log is opened, so that
-//! damage is an error then and not a panic later.
+//! Entries are read directly from RocksDB: they were usually just written and are still in its memtable, and an
+//! in-memory copy of the tail would need its own bound and fallback. Frequently used values are kept in memory: terms,
+//! index bounds and the hard state. Everything is read and verified once when the log is opened, so that corruption
+//! causes an error then rather than a panic later.
 
 use super::super::counts::Counters;
 use super::disk::Disk;
@@ -19,24 +19,24 @@ use std::sync::Arc;
 pub struct Log {
     disk: Disk,
     hard_state: HardState,
-    /// As of the snapshot.
+    /// The group's members as of the snapshot.
     members: ConfState,
     terms: Terms,
     counters: Arc<Counters>,
 }
 
-/// What a `Ready` wants to be on disk.
+/// The data of a `Ready` that must be written to disk.
 #[derive(Default)]
 pub struct Change<'a> {
-    /// Replaces all there is.
+    /// A snapshot that replaces the whole log.
     pub snapshot: Option<&'a Snapshot>,
-    /// Replace those from their first index on.
+    /// Entries that replace the stored ones from their first index onwards.
     pub entries: &'a [Entry],
     pub hard_state: Option<&'a HardState>,
 }
 
 impl Log {
-    /// The log of node `id`; made, with `id` as the only voter, if the directory is empty.
+    /// Opens the log of node `id`. If the directory is empty, creates it with `id` as the only voter.
     pub fn open(directory: &Path, id: u64, counters: Arc<Counters>) -> Result<Log, Error> {
         let members = ConfState { voters: vec![id], ..ConfState::default() };
         let empty = SnapshotMetadata { conf_state: Some(members), ..SnapshotMetadata::default() };
@@ -80,7 +80,7 @@ impl Log {
         self.members.voters == [id] && self.members.voters_outgoing.is_empty()
     }
 
-    /// Writes what a `Ready` brings, if it brings anything. With `sync` it is on disk on return.
+    /// Writes the data of a `Ready`, if there is any. With `sync` it is durable on return.
     pub fn save(&mut self, change: Change<'_>, sync: bool) -> Result<(), Error> {
         let mut batch = WriteBatch::default();
         let mut terms = self.terms.clone();
@@ -115,13 +115,13 @@ impl Log {
         Ok(())
     }
 
-    /// Notes how far the log is committed. Not synced: after a power loss the entries say it again.
+    /// Stores the commit index. Not synced, because after a power loss it is recovered from the entries.
     pub fn commit(&mut self, index: u64) -> Result<(), Error> {
         let hard_state = HardState { commit: index, ..self.hard_state.clone() };
         self.save(Change { hard_state: Some(&hard_state), ..Change::default() }, false)
     }
 
-    /// Puts the consumer's state as of `index` in the place of the entries up to there, in one synced batch.
+    /// Replaces the entries up to `index` with a snapshot of the consumer's state, in one synced batch.
     pub fn compact(&mut self, index: u64, state: &[u8]) -> Result<(), Error> {
         let (start, commit) = (self.terms.start(), self.hard_state.commit);
         if index <= start {
@@ -139,7 +139,7 @@ impl Log {
         Ok(())
     }
 
-    /// Deletes `from` to `to`, both included.
+    /// Deletes the entries from `from` to `to`, inclusive.
     fn delete_entries(&self, batch: &mut WriteBatch, from: u64, to: u64) {
         if from <= to {
             batch.delete_range_cf(self.disk.log(), entry::key(from), entry::key(to + 1));
@@ -160,7 +160,7 @@ impl Log {
         let mut next = low;
         self.disk.scan(&entry::key(low), &mut |key, value| {
             bytes += value.len() as u64;
-            // One always, or raft would not get past an entry that is larger than what it reads at once.
+            // Always return at least one entry, or raft would get stuck on an entry larger than its read limit.
             if next == high || (bytes > bytes_max && next > low) {
                 return Ok(false);
             }
@@ -179,7 +179,7 @@ impl Log {
     }
 }
 
-/// Reads every entry once: there is no gap, terms do not fall, and none is later than the node's own.
+/// Verifies every entry once: there are no gaps, terms never decrease, and no term is later than the node's own.
 fn check_entries(disk: &Disk, snapshot: &SnapshotMetadata, own_term: u64) -> Result<Terms, Error> {
     let mut terms = Terms::new(snapshot.index, snapshot.term);
     let mut term = snapshot.term;
@@ -241,7 +241,7 @@ impl Storage for Log {
 
     fn snapshot(&self, request_index: u64, _: u64) -> raft::Result<Snapshot> {
         if self.terms.start() < request_index.max(1) {
-            // raft asks again; the consumer compacts some day.
+            // raft will ask again, and the consumer will eventually compact.
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         }
         self.read_snapshot().map_err(other)

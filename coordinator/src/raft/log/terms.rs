@@ -1,16 +1,16 @@
-//! The term of each entry from the last snapshot on, as runs: terms change once per election, so this is a handful of
-//! numbers however long the log is, and raft-rs, which asks for terms all the time, never reads the disk for them.
+//! The term of each entry since the last snapshot, run-length encoded. Terms change once per election, so this is only
+//! a few numbers however long the log is, and the frequent term lookups of raft-rs never read the disk.
 
-/// From the entry of the snapshot, whose term is still asked for, to the last one.
+/// The run-length encoded terms of the entries, from the snapshot's entry, whose term is still needed, to the last entry.
 #[derive(Clone, Debug)]
 pub struct Terms {
     last: u64,
-    /// First index and term. The first run begins at the snapshot.
+    /// The first index and the term of each run. The first run begins at the snapshot.
     runs: Vec<(u64, u64)>,
 }
 
 impl Terms {
-    /// Of a log with nothing but a snapshot.
+    /// The terms of a log that has only a snapshot.
     pub fn new(index: u64, term: u64) -> Terms {
         Terms { last: index, runs: vec![(index, term)] }
     }
@@ -20,7 +20,7 @@ impl Terms {
         self.runs[0].0
     }
 
-    /// Index of the last entry, or of the snapshot.
+    /// Index of the last entry, or of the snapshot if there are no entries.
     pub fn last(&self) -> u64 {
         self.last
     }
@@ -30,7 +30,7 @@ impl Terms {
         known.then(|| self.runs[self.run(index)].1)
     }
 
-    /// Forgets the entries from `index` on and appends one there.
+    /// Truncates the entries from `index` onwards and appends one at `index`.
     pub fn append(&mut self, index: u64, term: u64) {
         let (start, last) = (self.start(), self.last);
         assert!(start < index && index <= last + 1, "entry {index} does not follow a log of {start} to {last}");
@@ -41,7 +41,7 @@ impl Terms {
         self.last = index;
     }
 
-    /// A snapshot at `index` takes the place of the entries up to there.
+    /// Drops the entries up to `index`, which a snapshot replaces.
     pub fn compact(&mut self, index: u64) {
         let (start, last) = (self.start(), self.last);
         assert!((start..=last).contains(&index), "a snapshot at {index} is not within a log of {start} to {last}");
@@ -62,7 +62,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn terms_are_those_of_a_plain_map(
+        fn terms_match_a_plain_map(
             steps in prop::collection::vec((any::<bool>(), any::<prop::sample::Index>(), 0..2u64), 0..60),
         ) {
             let mut terms = Terms::new(5, 1);

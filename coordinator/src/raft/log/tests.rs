@@ -1,4 +1,4 @@
-//! The log on disk against a plain model of it, and what it refuses to open.
+//! Tests of the on-disk log against a simple model, and of the logs that it refuses to open.
 
 use super::*;
 use crate::raft::counts::Counters;
@@ -28,7 +28,7 @@ fn read(log: &Log, low: u64, high: u64, bytes_max: Option<u64>) -> raft::Result<
     log.entries(low, high, bytes_max, GetEntriesContext::empty(false))
 }
 
-/// Entries 1 to 5 of terms 1 and 2, 4 of them committed.
+/// A log with entries 1 to 5 in terms 1 and 2, four of them committed.
 fn five(directory: &Path) -> Log {
     let mut log = open(directory).expect("opens");
     let terms = [1, 1, 1, 2, 2];
@@ -38,7 +38,7 @@ fn five(directory: &Path) -> Log {
     log
 }
 
-/// Changes the database of a closed log behind its back.
+/// Modifies the database of a closed log directly.
 fn tamper(directory: &Path, change: impl Fn(&DB, &mut WriteBatch)) {
     let db = DB::open_cf(&Options::default(), directory.join("log"), ["default", LOG, META]).expect("opens");
     let mut batch = WriteBatch::default();
@@ -48,7 +48,7 @@ fn tamper(directory: &Path, change: impl Fn(&DB, &mut WriteBatch)) {
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Overwrites the last few entries and goes on.
+    /// Overwrites the last `back` entries and appends more.
     Append {
         back: u64,
         count: u64,
@@ -89,7 +89,7 @@ proptest! {
                         (first..first + count).map(|index| entry(index, term, &format!("{index} of {term}"))).collect();
                     plain.retain(|at, _| *at < first);
                     plain.extend(entries.iter().map(|entry| (entry.index, entry.clone())));
-                    // What is overwritten was not committed.
+                    // Only uncommitted entries may be overwritten.
                     save(&mut log, &entries, term, start);
                 }
                 Step::Compact(at) if last > start => {
@@ -131,7 +131,7 @@ proptest! {
 }
 
 #[test]
-fn entries_are_read_up_to_a_size_and_one_always() {
+fn reads_respect_the_size_limit_but_return_at_least_one_entry() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let log = five(scratch.path());
     let indexes = |bytes_max| -> Vec<u64> {
@@ -146,7 +146,7 @@ fn entries_are_read_up_to_a_size_and_one_always() {
 }
 
 #[test]
-fn what_is_compacted_or_not_yet_there_is_said_to_be_so() {
+fn compacted_and_unavailable_indexes_are_reported() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let mut log = five(scratch.path());
     let to_come: raft::Result<Snapshot> = Err(StorageError::SnapshotTemporarilyUnavailable.into());
@@ -183,7 +183,7 @@ fn empty_log_takes_little_of_a_small_disk() {
 }
 
 #[test]
-fn a_change_of_nothing_writes_nothing() {
+fn empty_change_writes_nothing() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let counters = Arc::new(Counters::default());
     let mut log = Log::open(scratch.path(), 1, counters.clone()).expect("opens");
@@ -265,7 +265,7 @@ fn log_of_another_node_or_version_is_refused_as_such() {
     assert!(error.message.ends_with("it has format 7, and this version reads format 1"), "{error}");
 }
 
-/// The write-ahead log that has bytes in it, and them.
+/// The path and the contents of the non-empty write-ahead log.
 fn wal(directory: &Path) -> (std::path::PathBuf, Vec<u8>) {
     let files = std::fs::read_dir(directory.join("log")).expect("readable");
     let files =
@@ -294,7 +294,7 @@ fn write_ahead_log_damaged_before_its_end_is_refused() {
 }
 
 #[test]
-fn write_that_a_crash_tore_never_happened() {
+fn torn_write_is_discarded() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let mut log = five(scratch.path());
     save(&mut log, &[entry(6, 3, "payload 6"), entry(7, 3, "payload 7")], 3, 5);
@@ -308,7 +308,7 @@ fn write_that_a_crash_tore_never_happened() {
 }
 
 #[test]
-fn garbage_where_nothing_was_synced_is_what_a_power_loss_leaves() {
+fn garbage_in_the_unsynced_tail_is_tolerated() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let mut log = five(scratch.path());
     log.commit(5).expect("writes, and does not sync");
@@ -335,7 +335,7 @@ fn garbage_where_nothing_was_synced_is_what_a_power_loss_leaves() {
 }
 
 #[test]
-fn log_of_which_files_are_gone_is_refused_and_not_begun_anew() {
+fn log_with_missing_files_is_refused_and_not_recreated() {
     for part in ["CURRENT", "MANIFEST"] {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         drop(five(scratch.path()));

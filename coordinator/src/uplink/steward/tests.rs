@@ -1,4 +1,4 @@
-//! The steward against a parent, a leader and a disk that fail at random, and its single promises.
+//! Tests of the reconciler against a parent, a leader and a disk that fail at random, and of its individual guarantees.
 
 use super::*;
 use ef_proto::wire::generated::control::Part;
@@ -25,10 +25,10 @@ fn wanted(list: &[(&str, u32)]) -> Event {
     Event::Wanted(SiteWanted { jobs: list.iter().map(revision).collect(), ended: ended.collect() })
 }
 
-/// Knows a job from above by its id, as the leader does.
+/// A fake leader that, like the real one, recognizes a parent's job by its id.
 #[derive(Default)]
 struct Leader {
-    /// Jobs by id, with the text that each runs.
+    /// Jobs by id, with the SQL that each runs.
     jobs: BTreeMap<String, (Job, String)>,
     standing: Standing,
 }
@@ -57,7 +57,7 @@ impl Leader {
         Ok(Answer::Jobs(self.jobs.values().map(|(job, _)| job.clone()).collect(), self.standing.clone()))
     }
 
-    /// As the leader, which holds a job for a second time to no effect.
+    /// Holds or resumes a job. As in the real leader, holding it twice has no effect.
     fn hold(&mut self, id: &str, hold: bool) {
         if !has_ended(&self.jobs[id].0) {
             self.set(id, if hold { "STOPPED" } else { "RUNNING" });
@@ -77,17 +77,17 @@ struct World {
     disk: String,
     leader: Leader,
     steward: Steward,
-    /// What the steward waits for.
+    /// The action whose result the reconciler is waiting for.
     question: Option<Action>,
     /// The last report over this connection.
     said: Option<SiteState>,
     connected: bool,
     wants: BTreeMap<String, u32>,
-    /// Those of them that are to wait.
+    /// The desired jobs that should be paused.
     held: BTreeSet<String>,
-    /// Texts so far, by job.
+    /// The latest revision of each job.
     revisions: BTreeMap<String, u32>,
-    /// Texts whose jobs a user has cancelled here.
+    /// The SQL of jobs that a user has cancelled at the site.
     stopped: Vec<String>,
 }
 
@@ -125,7 +125,7 @@ impl World {
         }
     }
 
-    /// The answer to the question, which has had its effect then.
+    /// Executes the pending action and returns its result.
     fn carry_out(&mut self) -> Option<Result<Answer, Error>> {
         let question = self.question.take()?;
         if self.random.random_ratio(1, 8) {
@@ -153,11 +153,11 @@ impl World {
                 self.leader.set(&id, "CANCELLING");
                 Ok(Answer::Taken)
             }
-            Action::Report(_) => panic!("a report is no question"),
+            Action::Report(_) => panic!("a report has no response"),
         })
     }
 
-    /// The parent's side: texts that the site has not said it has, in any order, then the list.
+    /// Acts as the parent: sends the revisions that the site has not reported, in any order, and then the job list.
     fn send_wanted(&mut self) {
         let said = self.said.clone().unwrap_or_default();
         let has = |job: &str, revision| said.jobs.iter().any(|said| said.job == job && said.revision == revision);
@@ -195,14 +195,14 @@ impl World {
                 let job = JOBS[self.random.random_range(0..JOBS.len())];
                 if self.random.random_ratio(1, 3) {
                     self.wants.remove(job);
-                    // Should it be wanted again, it starts again.
+                    // If the job is requested again, it starts again.
                     self.stopped.retain(|text| !text.starts_with(job));
                 } else {
                     let revision = self.revisions.entry(job.into()).or_default();
-                    // Sometimes one that was wanted before is wanted again.
+                    // Sometimes a job that was requested before is requested again.
                     *revision += u32::from(*revision == 0 || self.random.random_ratio(3, 4));
                     self.wants.insert(job.into(), *revision);
-                    // A job that goes on has another text.
+                    // A resumed job has a new revision.
                     match self.random.random_ratio(1, 4) {
                         true => drop(self.held.insert(job.into())),
                         false => drop(self.held.remove(job)),
@@ -219,7 +219,7 @@ impl World {
             2 => self.connect(),
             3 if self.connected => self.send_wanted(),
             4 => {
-                // The process is killed; its last question may have had its effect.
+                // The process is killed; its last action may already have taken effect.
                 if self.random.random() {
                     self.carry_out();
                 }
@@ -227,7 +227,7 @@ impl World {
                 self.steward = Steward::new("s", self.on_disk());
             }
             5 => {
-                // One that the parent, the site and its disk agree on.
+                // Pick a job on which the parent, the site and its disk agree.
                 let disk = self.on_disk().jobs;
                 let taken = disk.into_iter().find(|(job, text)| {
                     let wanted = self.wants.get(job) == Some(&text.revision);
@@ -247,7 +247,7 @@ impl World {
         }
     }
 
-    /// Nothing fails any more.
+    /// Runs without further failures until the site has converged.
     fn settle(&mut self) {
         self.connect();
         for _ in 0..200 {
@@ -261,13 +261,13 @@ impl World {
 }
 
 #[test]
-fn whatever_fails_the_site_runs_in_the_end_what_is_wanted_last() {
+fn site_converges_to_the_last_desired_state_despite_failures() {
     for seed in 0..400 {
         let mut world = World::new(seed);
         for _ in 0..300 {
             world.act();
         }
-        // Jobs that were cancelled here wait for another text; here all get one.
+        // Jobs that were cancelled at the site wait for a new revision, so give all of them one.
         for (job, revision) in &mut world.revisions {
             *revision += 1;
             if let Some(wanted) = world.wants.get_mut(job) {
@@ -291,7 +291,7 @@ fn whatever_fails_the_site_runs_in_the_end_what_is_wanted_last() {
     }
 }
 
-/// Answers everything at once, until nothing is asked.
+/// Answers every action immediately, until there are no more.
 fn settle(steward: &mut Steward, leader: &mut Leader, first: Event, now_ms: u64) -> Vec<Action> {
     let (mut event, mut all) = (first, Vec::new());
     loop {
@@ -316,7 +316,7 @@ fn settle(steward: &mut Steward, leader: &mut Leader, first: Event, now_ms: u64)
                 leader.set(&job, "STOPPING");
                 Ok(Answer::Taken)
             }
-            Some(Action::Report(_)) => panic!("a report is no question"),
+            Some(Action::Report(_)) => panic!("a report has no response"),
         });
     }
 }
@@ -330,7 +330,7 @@ fn reports(actions: &[Action]) -> Vec<&SiteState> {
 }
 
 #[test]
-fn job_that_is_cancelled_here_or_refused_waits_for_another_text() {
+fn cancelled_or_rejected_job_waits_for_a_new_revision() {
     let (mut steward, mut leader) = (Steward::new("s", Wanted::default()), Leader::default());
     settle(&mut steward, &mut leader, Event::Connected { report_interval_ms: 60_000 }, 0);
     settle(&mut steward, &mut leader, text("a", 1), 0);
@@ -358,7 +358,7 @@ fn job_that_is_cancelled_here_or_refused_waits_for_another_text() {
 }
 
 #[test]
-fn job_that_its_parent_has_ended_stays_so_under_a_parent_that_knows_nothing() {
+fn ended_job_stays_ended_after_the_parent_loses_its_state() {
     let (mut steward, mut leader) = (Steward::new("s", Wanted::default()), Leader::default());
     settle(&mut steward, &mut leader, text("a", 1), 0);
     settle(&mut steward, &mut leader, wanted(&[("a", 1)]), 0);
@@ -373,14 +373,14 @@ fn job_that_its_parent_has_ended_stays_so_under_a_parent_that_knows_nothing() {
 }
 
 #[test]
-fn job_is_held_until_its_next_text_and_goes_on_with_the_old_one_if_that_is_refused() {
+fn held_job_resumes_with_the_old_revision_if_the_new_one_is_rejected() {
     let (mut steward, mut leader) = (Steward::new("s", Wanted::default()), Leader::default());
     let list = |revision, hold| {
         let told = SiteRevision { job: "a".into(), revision, hold, ..SiteRevision::default() };
         Event::Wanted(SiteWanted { jobs: vec![told], ended: Vec::new() })
     };
     settle(&mut steward, &mut leader, text("a", 1), 0);
-    // One that never ran here does not begin to be held.
+    // A job that never ran here is not started just to be held.
     settle(&mut steward, &mut leader, list(1, true), 0);
     assert!(leader.jobs.is_empty());
     settle(&mut steward, &mut leader, list(1, false), 0);
@@ -416,11 +416,11 @@ fn drained_job_is_stopped_once_and_cancelled_when_the_parent_has_ended_it() {
     let actions = settle(&mut steward, &mut leader, Event::Connected { report_interval_ms: 1_000 }, 2_000);
     assert_eq!((submits(&actions), reports(&actions)[0].jobs[0].state.as_str()), (0, "FINISHED"), "as it is now");
     assert_eq!(submits(&settle(&mut steward, &mut leader, Event::Tick, 4_000)), 0);
-    // The parent went on without this site, and takes no rows of the job any more.
+    // The parent has continued without this site, and no longer accepts the job's rows.
     leader.set("a.s", "STOPPING");
     settle(&mut steward, &mut leader, Event::Tick, 6_000);
     assert_eq!(ends(&settle(&mut steward, &mut leader, wanted(&[]), 6_000)), [Action::Cancel("a.s".into())]);
-    // One that was never started here is not started to be drained.
+    // A job that never ran here is not started just to be drained.
     settle(&mut steward, &mut leader, text("b", 1), 8_000);
     let drained = list(vec![SiteRevision { job: "b".into(), revision: 1, drain: true, ..SiteRevision::default() }]);
     assert_eq!(submits(&settle(&mut steward, &mut leader, drained, 8_000)), 0);
@@ -429,7 +429,7 @@ fn drained_job_is_stopped_once_and_cancelled_when_the_parent_has_ended_it() {
 }
 
 #[test]
-fn reports_come_when_something_changes_once_a_second_at_most() {
+fn changes_are_reported_at_most_once_per_second() {
     let (mut steward, mut leader) = (Steward::new("s", Wanted::default()), Leader::default());
     assert!(reports(&settle(&mut steward, &mut leader, Event::Tick, 0)).is_empty(), "nobody listens");
     let first = settle(&mut steward, &mut leader, Event::Connected { report_interval_ms: 10_000 }, 0);
@@ -440,7 +440,7 @@ fn reports_come_when_something_changes_once_a_second_at_most() {
     assert_eq!(reports(&settle(&mut steward, &mut leader, Event::Tick, 1_000)).len(), 1);
     let mut ticks = |seconds: std::ops::Range<u64>, rows: u64, free_bytes: u64| {
         leader.standing.backlogs.clear();
-        // The rate of an hour falls while no row comes.
+        // The hourly rate falls while no rows arrive.
         let backlog = rpc::Backlog { rows, free_bytes, rows_per_hour: free_bytes, ..rpc::Backlog::default() };
         leader.standing.backlogs.insert(JobId("a.s".into()), backlog);
         let actions = seconds.flat_map(|second| settle(&mut steward, &mut leader, Event::Tick, second * 1_000));
@@ -455,7 +455,7 @@ fn reports_come_when_something_changes_once_a_second_at_most() {
 }
 
 #[test]
-fn list_that_was_lost_cancels_nothing_and_a_new_name_starts_new_jobs() {
+fn lost_list_cancels_nothing_and_a_new_site_name_starts_new_jobs() {
     let (mut steward, mut leader) = (Steward::new("s", Wanted::default()), Leader::default());
     leader.submit("s", &request("a", 1));
     leader
@@ -475,7 +475,7 @@ fn list_that_was_lost_cancels_nothing_and_a_new_name_starts_new_jobs() {
 }
 
 #[test]
-fn text_that_did_not_start_is_tried_again() {
+fn revision_that_did_not_start_is_retried() {
     let (mut steward, mut leader) = (Steward::new("s", Wanted::default()), Leader::default());
     settle(&mut steward, &mut leader, Event::Connected { report_interval_ms: 1_000 }, 0);
     for revision in [1, 2] {
@@ -498,7 +498,7 @@ fn text_that_did_not_start_is_tried_again() {
 }
 
 #[test]
-fn parent_that_does_not_know_a_job_ends_it_not() {
+fn parent_cannot_end_a_job_that_it_does_not_know() {
     let (mut steward, mut leader) = (Steward::new("s", Wanted::default()), Leader::default());
     settle(&mut steward, &mut leader, text("a", 1), 0);
     settle(&mut steward, &mut leader, wanted(&[("a", 1)]), 0);
@@ -510,7 +510,7 @@ fn parent_that_does_not_know_a_job_ends_it_not() {
 }
 
 #[test]
-fn site_of_an_old_version_that_cannot_read_a_text_runs_the_one_before_and_says_why() {
+fn old_site_that_cannot_plan_a_revision_runs_the_previous_and_reports_why() {
     let (mut steward, mut leader) = (Steward::new("s", Wanted::default()), Leader::default());
     settle(&mut steward, &mut leader, Event::Connected { report_interval_ms: 1_000 }, 0);
     settle(&mut steward, &mut leader, text("a", 1), 0);
@@ -524,7 +524,7 @@ fn site_of_an_old_version_that_cannot_read_a_text_runs_the_one_before_and_says_w
 }
 
 #[test]
-fn reason_and_losses_of_a_job_are_told_at_once_and_numbers_when_they_are_due() {
+fn reasons_and_losses_are_reported_immediately_and_counters_when_due() {
     let (mut steward, mut leader) = (Steward::new("s", Wanted::default()), Leader::default());
     settle(&mut steward, &mut leader, Event::Connected { report_interval_ms: 10_000 }, 0);
     settle(&mut steward, &mut leader, text("a", 1), 0);
@@ -533,7 +533,7 @@ fn reason_and_losses_of_a_job_are_told_at_once_and_numbers_when_they_are_due() {
         let job = &mut leader.jobs.get_mut("a.s").expect("it runs").0;
         (job.waits, job.reason) = (waits.into(), waits.into());
         let said = said.iter().map(|said| said.to_string()).collect();
-        // Five of them were lost at sites below this one.
+        // Five of these rows were lost at this site's child sites.
         job.losses = Some(Losses { late_rows: late_rows + 5, said, ..Losses::default() });
         job.kept_losses = Some(Losses { late_rows: 5, ..Losses::default() });
         let actions = settle(&mut steward, &mut leader, Event::Tick, second * 1_000);
@@ -551,7 +551,7 @@ fn reason_and_losses_of_a_job_are_told_at_once_and_numbers_when_they_are_due() {
     assert_eq!(told(26, "disk", 8, &["late rows"]), report("disk", 8));
     assert_eq!(told(28, "", 8, &["late rows"]), report("", 8));
     assert_eq!(told(39, "", 81, &["late rows"]), report("", 81), "the interval is over");
-    // It starts again, and nobody knows yet what its log has.
+    // The job restarts, and its log's backlog is not known yet.
     let job = &mut leader.jobs.get_mut("a.s").expect("it runs").0;
     (job.state, job.kept_losses) = ("RESTARTING".into(), None);
     let actions = settle(&mut steward, &mut leader, Event::Tick, 41_000);

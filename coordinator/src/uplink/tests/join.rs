@@ -47,7 +47,7 @@ async fn site_joins_by_a_token_that_is_for_its_name() {
     };
     let token = timeout(PATIENCE, async {
         loop {
-            // It has just started, and may not lead yet.
+            // The coordinator has just started and may not be the leader yet.
             match admin.create_token(grants.clone()).await {
                 Ok(token) => return token.into_inner().text,
                 Err(_) => tokio::task::yield_now().await,
@@ -69,13 +69,13 @@ async fn site_joins_by_a_token_that_is_for_its_name() {
     assert_eq!((site.tier, site.urls), (Tier::Regional, vec![format!("https://{address}")]));
     let kept = Kept::load(&one.join("parent")).expect("readable");
     assert_eq!(kept.identity(Role::Site).expect("a site").name, "plant-a/line 3");
-    // Without flags, and without the parent.
+    // Start again without flags, and without the parent.
     above.stop().await;
     assert_eq!(settled(Given::default(), &one).await.site, "plant-a/line 3");
     let renamed = Given { site: Some("plant-a/line 4".into()), ..Given::default() };
     let refused = renamed.settle(&one, 1).await.err().expect("another name");
     assert!(refused.message.contains("names it `plant-a/line 3`"), "{refused}");
-    // A first start waits for nothing either.
+    // A first start does not wait for the parent either.
     settled(given("plant-a/line 5"), &other).await;
 }
 
@@ -109,7 +109,7 @@ async fn site_with_a_certificate_from_outside_needs_no_token() {
         assert_eq!(site.urls, ["https://cloud:7070"]);
         assert!(site.member(&clocks()).await.expect("usable").is_some());
     }
-    // On this machine the parent needs no certificate, whatever the site has for others.
+    // A parent on this machine needs no certificate, even if the site has one for other connections.
     let plain = given(&["http://127.0.0.1:1"], None);
     assert!(settled(plain, scratch.path()).await.member(&clocks()).await.expect("plain").is_none());
 }

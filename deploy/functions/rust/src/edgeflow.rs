@@ -1,13 +1,13 @@
-//! Between functions and EdgeFlow: a call gets columns and returns columns. Leave this file as it is.
+//! The glue between your functions and EdgeFlow: a call receives columns and returns columns. Leave this file as it is.
 //!
 //! | Rust | SQL |
 //! |---|---|
 //! | `bool`, `i8`, `i16`, `i32`, `i64`, `f32`, `f64` | BOOLEAN, TINYINT, SMALLINT, INT, BIGINT, FLOAT, DOUBLE |
 //! | `&str` (returned: `String`), `&[u8]` (returned: `Vec<u8>`) | STRING, BYTES |
 //! | [`Date`], [`Timestamp`] | DATE, TIMESTAMP(3) |
-//! | `Option` of these | the same, where NULL is handed over or returned |
+//! | `Option` of these | the same types, with NULL as `None` |
 //!
-//! An argument that is no `Option` is never NULL: EdgeFlow's result is NULL then, and the function is not called.
+//! If an argument that is not an `Option` is NULL, the function is not called and the result is NULL.
 
 #![allow(dead_code, unused_macros, unused_imports)]
 
@@ -21,7 +21,7 @@ pub struct Date(pub i32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Timestamp(pub i64);
 
-/// Columns of equally many rows.
+/// A list of columns with the same number of rows.
 #[repr(C)]
 pub struct List {
     pub rows: u32,
@@ -48,7 +48,7 @@ impl List {
         unsafe { *(self as *const List).add(1).cast::<Column>().add(index) }
     }
 
-    /// Whether a NULL is among the values.
+    /// Whether any column contains a NULL.
     fn has_nulls(&self) -> bool {
         (0..self.columns as usize).any(|index| self.column(index).valid != 0)
     }
@@ -72,7 +72,7 @@ impl Column {
     }
 }
 
-/// What a function can take.
+/// A type that a function can take as an argument.
 pub trait Argument: Sized {
     const SQL: &'static str;
     const TAKES_NULL: bool = false;
@@ -82,27 +82,27 @@ pub trait Argument: Sized {
     }
 }
 
-/// What a function can return.
+/// A type that a function can return.
 pub trait Outcome: Sized {
     const SQL: &'static str;
-    /// Bytes of a value; 0 for texts.
+    /// Size of a value in bytes; 0 for variable-length types such as strings.
     const WIDTH: usize;
     fn write(self, row: usize, out: &mut Results);
 }
 
-/// A column that is being made.
+/// A result column that is being built.
 #[derive(Default)]
 pub struct Results {
     values: Vec<u8>,
     ends: Vec<u32>,
-    /// Empty: no NULL so far.
+    /// One validity byte per row. Empty while there is no NULL.
     valid: Vec<u8>,
     rows: usize,
 }
 
 impl Results {
     pub fn new<T: Outcome>(rows: usize) -> Results {
-        // The memory of the last call's results, which EdgeFlow has taken.
+        // Reuse the buffers of the last call's results, which EdgeFlow has already read.
         let mut results = unsafe { &mut *RESULT.0.get() }.0.pop().unwrap_or_default();
         results.rows = rows;
         results.ends.clear();
@@ -190,7 +190,7 @@ impl Outcome for bool {
 impl Argument for &str {
     const SQL: &'static str = "STRING";
     fn read(column: Column, row: usize) -> Self {
-        // EdgeFlow's texts are UTF-8.
+        // EdgeFlow's strings are valid UTF-8.
         unsafe { std::str::from_utf8_unchecked(column.bytes(row)) }
     }
 }
@@ -210,7 +210,7 @@ impl Outcome for String {
     }
 }
 
-/// A part of an argument needs no memory of its own.
+/// Lets a function return a slice of an argument without allocating.
 impl Outcome for &str {
     const SQL: &'static str = "STRING";
     const WIDTH: usize = 0;
@@ -246,7 +246,7 @@ impl<T: Outcome> Outcome for Option<T> {
     }
 }
 
-/// The state of an aggregate as bytes: EdgeFlow keeps it between calls, and in its checkpoints.
+/// Serializes an aggregate's state. EdgeFlow stores the bytes between calls and in its checkpoints.
 pub trait State: Sized {
     fn put(&self, out: &mut Vec<u8>);
     fn get(bytes: &mut &[u8]) -> Self;
@@ -312,7 +312,8 @@ impl<T: State> State for Option<T> {
     }
 }
 
-/// What EdgeFlow reads after a call has returned, and the room for the arguments of the next one. A module has one thread.
+/// A static buffer that outlives a call: for the results that EdgeFlow reads afterwards, or for the next call's
+/// arguments. A module is single-threaded.
 struct Kept<T>(UnsafeCell<T>);
 
 unsafe impl<T> Sync for Kept<T> {}
@@ -328,7 +329,7 @@ mod host {
     }
 }
 
-/// Room for the arguments of the next call.
+/// Allocates the buffer for the next call's arguments and returns its address.
 #[cfg(target_arch = "wasm32")]
 #[no_mangle]
 extern "C" fn edgeflow_reserve(bytes: u32) -> u32 {
@@ -348,7 +349,7 @@ extern "C" fn edgeflow_reserve(bytes: u32) -> u32 {
     room.as_ptr() as usize as u32
 }
 
-/// The address of a result; `rows` are those of a table function.
+/// Stores a call's result columns and returns their address. `rows` is the row count of a table function.
 pub fn answer(columns: Vec<Results>, rows: Option<usize>) -> u32 {
     let kept = unsafe { &mut *RESULT.0.get() };
     kept.1.clear();
@@ -385,14 +386,14 @@ pub const fn joined<const N: usize>(parts: &[&str]) -> [u8; N] {
 /// The arguments of a call: a tuple of [`Argument`]s.
 pub trait Arguments: Sized {
     type Columns: Copy;
-    /// `first`: the column of the first argument.
+    /// `first` is the column index of the first argument.
     fn columns(list: &List, first: usize) -> Self::Columns;
-    /// A NULL that the function does not take.
+    /// Whether the row has a NULL in an argument that is not an `Option`.
     fn is_missing(columns: Self::Columns, row: usize) -> bool;
     fn read(columns: Self::Columns, row: usize) -> Self;
 }
 
-/// A function of these arguments.
+/// A function that takes the arguments `A` and returns `R`.
 pub trait Function<A, R> {
     fn call(&self, arguments: A) -> R;
 }
@@ -462,7 +463,7 @@ tuple!(A 0, B 1, C 2, D 3, E 4, F 5);
 tuple!(A 0, B 1, C 2, D 3, E 4, F 5, G 6);
 tuple!(A 0, B 1, C 2, D 3, E 4, F 5, G 6, H 7);
 
-/// One column for each type of a tuple.
+/// Maps each type of a tuple to one column.
 pub trait Keeps {
     type Column: Copy;
 }
@@ -471,7 +472,7 @@ impl<T> Keeps for T {
     type Column = Column;
 }
 
-/// A value for each row.
+/// Calls a scalar function, which returns one value per row.
 pub fn values<A: Arguments, R: Outcome>(function: impl Function<A, R>, list: u32) -> u32 {
     let list = unsafe { List::at(list) };
     let (rows, columns) = (list.rows as usize, A::columns(list, 0));
@@ -484,7 +485,7 @@ pub fn values<A: Arguments, R: Outcome>(function: impl Function<A, R>, list: u32
             }
         }
     } else {
-        // Eight rows at a time: what a loop costs in the sandbox is as much as a small function.
+        // Unroll by eight rows: in the sandbox, a loop iteration costs as much as a small function.
         let mut put = |row| function.call(A::read(columns, row)).write(row, &mut results);
         let blocks = rows / 8 * 8;
         for first in (0..blocks).step_by(8) {
@@ -495,7 +496,7 @@ pub fn values<A: Arguments, R: Outcome>(function: impl Function<A, R>, list: u32
     answer(vec![results], None)
 }
 
-/// Any number of rows for each row.
+/// Calls a table function, which returns any number of rows per input row.
 pub fn rows<A: Arguments, R: Row>(function: impl Function<A, Vec<R>>, list: u32) -> u32 {
     let list = unsafe { List::at(list) };
     let columns = A::columns(list, 0);
@@ -532,7 +533,7 @@ fn kept<S: State>(states: Vec<S>) -> u32 {
     answer(vec![results], None)
 }
 
-/// The states of the groups after the rows of a list, each with its group in the first column.
+/// Applies the rows of `list` to the states of their groups and returns the new states. The first column holds each row's group.
 pub fn changed<S: State + Default, A: Arguments>(method: impl Method<S, A>, groups: u32, list: u32) -> u32 {
     let (groups, list) = unsafe { (List::at(groups), List::at(list)) };
     let mut states: Vec<S> = states(groups, 0);
@@ -558,7 +559,7 @@ pub fn finished<S: State + Default, R: Outcome>(result: fn(&S) -> R, list: u32) 
     answer(vec![results], None)
 }
 
-/// A line of the section that tells EdgeFlow what the module has.
+/// Adds a line to the custom section from which EdgeFlow learns the module's functions.
 macro_rules! declare {
     ($($part:expr),+ $(,)?) => {
         #[cfg(target_arch = "wasm32")]
@@ -571,7 +572,7 @@ macro_rules! declare {
 }
 pub(crate) use declare;
 
-/// `scalar!(name(type, …) -> type);` for the function of this name.
+/// `scalar!(name(type, …) -> type);` exports the function `name` as a scalar function.
 macro_rules! scalar {
     ($name:ident($($type:ty),*) -> $out:ty) => {
         const _: () = {
@@ -588,7 +589,7 @@ macro_rules! scalar {
 }
 pub(crate) use scalar;
 
-/// `table!(name(type, …) -> (column: type, …));` for a function that returns a `Vec` of tuples.
+/// `table!(name(type, …) -> (column: type, …));` exports a function that returns a `Vec` of tuples as a table function.
 macro_rules! table {
     ($name:ident($($type:ty),*) -> ($($column:ident: $out:ty),+)) => {
         const _: () = {
@@ -608,7 +609,7 @@ macro_rules! table {
 }
 pub(crate) use table;
 
-/// `state!(Type { field, … });`: the bytes of a state are those of its fields.
+/// `state!(Type { field, … });` serializes an aggregate's state as its fields in order.
 macro_rules! state {
     ($type:ident { $($field:ident),+ $(,)? }) => {
         impl $crate::edgeflow::State for $type {
@@ -625,8 +626,9 @@ macro_rules! state {
 }
 pub(crate) use state;
 
-/// `aggregate!(name(type, …) -> type, State);` for a type with `Default`, `add`, `merge` and `result`. With `, remove` behind it
-/// the type has that, too, and the function can be used where rows are updated.
+/// `aggregate!(name(type, …) -> type, State);` exports an aggregate function whose state type has `Default`, `add`,
+/// `merge` and `result`. Append `, remove` if the type also has `remove`; the function can then be used on updating
+/// input.
 macro_rules! aggregate {
     ($name:ident($($type:ty),*) -> $out:ty, $state:ty $(, $remove:ident)?) => {
         const _: () = {

@@ -1,22 +1,22 @@
-//! Functions for SQL. Replace them with yours; `edgeflow.rs` stays as it is.
+//! Example user-defined SQL functions. Replace them with your own, and leave `edgeflow.rs` unchanged.
 
 mod edgeflow;
 
 use edgeflow::{aggregate, scalar, state, table};
 
-/// Degrees Celsius as degrees Fahrenheit.
+/// Converts degrees Celsius to degrees Fahrenheit.
 pub fn fahrenheit(celsius: f64) -> f64 {
     celsius * 1.8 + 32.0
 }
 scalar!(fahrenheit(f64) -> f64);
 
-/// The part of a text before a separator; NULL where there is none.
+/// The part of a string before a separator, or NULL if the separator is missing.
 pub fn before<'a>(text: &'a str, separator: &str) -> Option<&'a str> {
     text.split_once(separator).map(|(before, _)| before)
 }
 scalar!(before(&str, &str) -> Option<&str>);
 
-/// Each word of a text with its length.
+/// Each word of a string, with its length.
 pub fn words(text: &str) -> Vec<(String, i32)> {
     text.split_whitespace().map(|word| (word.to_string(), word.chars().count() as i32)).collect()
 }
@@ -36,7 +36,7 @@ impl GeometricMean {
         self.count += 1;
     }
 
-    /// Takes back a value that was added. Only queries that update rows need it.
+    /// Retracts a value that was added. Only needed for queries with updating input.
     pub fn remove(&mut self, value: f64) {
         self.logarithms -= value.ln();
         self.count -= 1;
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mean_is_that_of_the_values_that_stay() {
+    fn mean_excludes_removed_values() {
         let mut mean = GeometricMean::default();
         [2.0, 8.0, 100.0].into_iter().for_each(|value| mean.add(value));
         mean.remove(100.0);

@@ -30,7 +30,7 @@ fn complete_is_sent_after_the_manifest_is_stored_and_recorded() {
     cluster.pass(1_000);
     let order = ["w1: trigger 1 0#1", "put 1", "record 1", "w1: complete 1 0#1"];
     let places: Vec<usize> = order.iter().map(|line| cluster.at(line)).collect();
-    assert!(places.is_sorted(), "{:#?}", cluster.said);
+    assert!(places.is_sorted(), "{:#?}", cluster.transcript);
     for line in ["w2: complete 1 0#1", "w1: complete 1 1#2", "w2: complete 1 1#2"] {
         assert!(cluster.at(line) > cluster.at("record 1"));
     }
@@ -50,9 +50,9 @@ fn stored_but_unrecorded_checkpoint_is_not_announced() {
     assert_eq!(cluster.lines("trigger 2").len(), 4);
     cluster.stop_log();
     cluster.start_store(Ok(()));
-    assert_eq!((cluster.lines("put 2").len(), cluster.lines("complete 2").len()), (1, 0), "{:#?}", cluster.said);
+    assert_eq!((cluster.lines("put 2").len(), cluster.lines("complete 2").len()), (1, 0), "{:#?}", cluster.transcript);
     cluster.start_log();
-    assert_eq!(cluster.lines("complete 2").len(), 4, "{:#?}", cluster.said);
+    assert_eq!(cluster.lines("complete 2").len(), 4, "{:#?}", cluster.transcript);
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn trigger_is_sent_only_after_its_epoch_is_reserved() {
     let mut cluster = two_workers();
     cluster.stop_log();
     cluster.pass(1_000);
-    assert!(cluster.lines("trigger").is_empty(), "{:#?}", cluster.said);
+    assert!(cluster.lines("trigger").is_empty(), "{:#?}", cluster.transcript);
     cluster.start_log();
     assert_eq!(cluster.lines("trigger 1").len(), 4, "two regions on two workers");
     assert!(cluster.at("reserve 33") < cluster.at("w1: trigger 1 0#1"));
@@ -74,13 +74,13 @@ fn failed_checkpoint_is_aborted_everywhere_and_its_epoch_not_reused() {
     cluster.pass(1_000);
     let subtask = cluster.core.runs.values().next().expect("one job").machine.missing()[0];
     cluster.says("w2", COUNTS, Event::Declined { epoch: Epoch(1), subtask, reason: "disk full".into() });
-    assert_eq!(cluster.lines("abort 1").len(), 4, "{:#?}", cluster.said);
+    assert_eq!(cluster.lines("abort 1").len(), 4, "{:#?}", cluster.transcript);
     // A checkpoint that one worker does not acknowledge times out.
     cluster.pass(1_000);
     cluster.worker("w2").acks = true;
     cluster.pass(5_000);
-    assert_eq!(cluster.lines("abort 2").len(), 4, "{:#?}", cluster.said);
-    assert_eq!(cluster.lines("complete 3").len(), 4, "{:#?}", cluster.said);
+    assert_eq!(cluster.lines("abort 2").len(), 4, "{:#?}", cluster.transcript);
+    assert_eq!(cluster.lines("complete 3").len(), 4, "{:#?}", cluster.transcript);
     assert_eq!(cluster.job("j").restarts, 0);
 }
 
@@ -92,17 +92,17 @@ fn too_many_failed_checkpoints_restart_the_job_from_the_newest() {
     cluster.pass(1_000);
     cluster.forget();
     cluster.pass(5_000);
-    assert_eq!(cluster.job("j").state, JobState::Restarting, "{:#?}", cluster.said);
+    assert_eq!(cluster.job("j").state, JobState::Restarting, "{:#?}", cluster.transcript);
     // The message names the table, because users do not know operator ids.
     let cause = &cluster.job("j").cause;
     assert!(cause.contains("timed out") && cause.contains("no ack from subtasks"), "{cause}");
     assert!(cause.contains("Source(a)/") && cause.contains("Sink(copies)/"), "{cause}");
     cluster.worker("w2").acks = true;
     cluster.pass(2_000);
-    assert_eq!(cluster.lines("deploy from 1").len(), 4, "{:#?}", cluster.said);
+    assert_eq!(cluster.lines("deploy from 1").len(), 4, "{:#?}", cluster.transcript);
     assert_eq!(cluster.job("j").state, JobState::Running);
     cluster.pass(1_000);
-    assert_eq!(cluster.lines("complete 3").len(), 4, "with a fresh count: {:#?}", cluster.said);
+    assert_eq!(cluster.lines("complete 3").len(), 4, "with a fresh count: {:#?}", cluster.transcript);
 }
 
 #[test]
@@ -112,9 +112,9 @@ fn manifest_that_cannot_be_written_fails_its_checkpoint_only() {
     cluster.stop_store();
     cluster.pass(1_000);
     cluster.start_store(Err(Error::new(Code::Unavailable, "no answer")));
-    assert_eq!(cluster.lines("abort 1").len(), 2, "{:#?}", cluster.said);
+    assert_eq!(cluster.lines("abort 1").len(), 2, "{:#?}", cluster.transcript);
     cluster.pass(1_000);
-    assert_eq!(cluster.lines("complete 2").len(), 2, "{:#?}", cluster.said);
+    assert_eq!(cluster.lines("complete 2").len(), 2, "{:#?}", cluster.transcript);
 }
 
 #[test]
@@ -126,10 +126,10 @@ fn region_restart_waits_for_the_manifest_being_written() {
     cluster.forget();
     cluster.fails("w1", COUNTS, "broken");
     cluster.pass(5_000);
-    assert!(cluster.lines("deploy").is_empty(), "{:#?}", cluster.said);
+    assert!(cluster.lines("deploy").is_empty(), "{:#?}", cluster.transcript);
     cluster.start_store(Ok(()));
     cluster.pass(20);
-    assert_eq!(cluster.lines("deploy from 2 0#3").len(), 2, "{:#?}", cluster.said);
+    assert_eq!(cluster.lines("deploy from 2 0#3").len(), 2, "{:#?}", cluster.transcript);
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn savepoint_outlives_a_restart_of_its_job_and_of_the_leader() {
     cluster.fails("w1", COUNTS, "broken");
     cluster.worker("w2").acks = true;
     cluster.pass(2_000);
-    assert_eq!(cluster.copies, [(id.clone(), Epoch(2))], "{:#?}", cluster.said);
+    assert_eq!(cluster.copies, [(id.clone(), Epoch(2))], "{:#?}", cluster.transcript);
     // Again, but this time the leader fails before the checkpoint completes.
     cluster.worker("w2").acks = false;
     let id = savepoint(&mut cluster);
@@ -162,7 +162,7 @@ fn savepoint_outlives_a_restart_of_its_job_and_of_the_leader() {
     cluster.dial("w1");
     cluster.dial("w2");
     let (copied, epoch) = cluster.copies.last().expect("copied");
-    assert_eq!((copied, *epoch > Epoch(2)), (&id, true), "{:#?}", cluster.said);
+    assert_eq!((copied, *epoch > Epoch(2)), (&id, true), "{:#?}", cluster.transcript);
 }
 
 #[test]
@@ -196,18 +196,18 @@ fn stop_ends_the_sources_takes_the_last_checkpoint_and_keeps_it_as_a_savepoint()
         }));
         let Some(Ok(Response::StopJob(stopping))) = cluster.replies.get(&id) else { panic!("{:?}", cluster.replies) };
         let id = stopping.savepoint.clone();
-        assert_eq!(cluster.lines(&format!("stop, drain {drain}")).len(), 4, "{:#?}", cluster.said);
+        assert_eq!(cluster.lines(&format!("stop, drain {drain}")).len(), 4, "{:#?}", cluster.transcript);
         assert_eq!(cluster.job("j").state, JobState::Stopping);
         assert_eq!(cluster.core.meta().savepoints[&id].state, SavepointState::InProgress, "decided with the stop");
         cluster.ends(COUNTS);
         assert!(cluster.lines("trigger 2").is_empty(), "not all have ended");
         cluster.ends(COPIES);
         cluster.pass(20);
-        assert_eq!(cluster.job("j").state, JobState::Finished, "{:#?}", cluster.said);
+        assert_eq!(cluster.job("j").state, JobState::Finished, "{:#?}", cluster.transcript);
         assert_eq!(cluster.copies, [(id.clone(), Epoch(2))]);
         assert_eq!(cluster.core.meta().savepoints[&id].state, SavepointState::Completed);
         assert!(cluster.store.values().any(|manifest| manifest.epoch == Epoch(2) && manifest.terminal));
-        assert_eq!(cluster.lines("cancel").len(), 4, "lingering tasks leave: {:#?}", cluster.said);
+        assert_eq!(cluster.lines("cancel").len(), 4, "lingering tasks leave: {:#?}", cluster.transcript);
     }
 }
 
@@ -250,11 +250,11 @@ fn first_of_two_stops_wins_and_both_get_their_savepoint() {
     cluster.ask(Request::StopJob(stop(false)));
     cluster.ask(Request::StopJob(stop(true)));
     cluster.start_log();
-    assert!(cluster.lines("drain true").is_empty(), "sources have ended by the first: {:#?}", cluster.said);
+    assert!(cluster.lines("drain true").is_empty(), "sources have ended by the first: {:#?}", cluster.transcript);
     cluster.ends(COUNTS);
     cluster.ends(COPIES);
     cluster.pass(20);
-    assert_eq!(cluster.job("j").state, JobState::Finished, "{:#?}", cluster.said);
+    assert_eq!(cluster.job("j").state, JobState::Finished, "{:#?}", cluster.transcript);
     let savepoints = cluster.core.meta().savepoints.values();
     assert!(savepoints.clone().count() == 2 && savepoints.clone().all(|s| s.state == SavepointState::Completed));
 }
@@ -273,7 +273,7 @@ fn region_that_restarts_while_the_job_stops_is_stopped_again() {
     cluster.fails("w1", COUNTS, "broken");
     cluster.forget();
     cluster.pass(2_000);
-    assert!(cluster.lines("stop, drain true 0#3").len() == 2, "{:#?}", cluster.said);
+    assert!(cluster.lines("stop, drain true 0#3").len() == 2, "{:#?}", cluster.transcript);
     // Windows may already have fired for the rows read before the stop, so no further row may be read.
     let stops =
         cluster.workers.values().flat_map(|worker| &worker.held).map(|(id, (_, deploy))| (id.region, deploy.stop));
@@ -281,7 +281,7 @@ fn region_that_restarts_while_the_job_stops_is_stopped_again() {
     assert_eq!(cluster.job("j").state, JobState::Stopping);
     cluster.ends(COUNTS);
     cluster.pass(20);
-    assert_eq!(cluster.job("j").state, JobState::Finished, "{:#?}", cluster.said);
+    assert_eq!(cluster.job("j").state, JobState::Finished, "{:#?}", cluster.transcript);
 }
 
 #[test]
@@ -292,13 +292,13 @@ fn job_has_finished_only_when_every_sink_has_published_its_last_checkpoint() {
     cluster.ends(COPIES);
     cluster.pass(20);
     assert_eq!(cluster.lines("complete 1").len(), 4);
-    assert_eq!(cluster.job("j").state, JobState::Running, "{:#?}", cluster.said);
+    assert_eq!(cluster.job("j").state, JobState::Running, "{:#?}", cluster.transcript);
     // The worker dies before it reports the commit. Its region restarts and commits on startup.
     cluster.kill("w2");
     cluster.worker("w2").commits = true;
     cluster.dial("w2");
     cluster.pass(2_000);
-    assert_eq!(cluster.job("j").state, JobState::Finished, "{:#?}", cluster.said);
+    assert_eq!(cluster.job("j").state, JobState::Finished, "{:#?}", cluster.transcript);
 }
 
 #[test]
@@ -308,12 +308,12 @@ fn restarted_region_counts_as_committed_only_when_its_sinks_report_it() {
     cluster.ends(COUNTS);
     cluster.ends(COPIES);
     cluster.pass(20);
-    assert_eq!(cluster.lines("complete 1").len(), 2, "{:#?}", cluster.said);
+    assert_eq!(cluster.lines("complete 1").len(), 2, "{:#?}", cluster.transcript);
     cluster.kill("w1");
     cluster.dial("w1");
     cluster.pass(2_000);
-    assert_eq!(cluster.lines("deploy from 1").len(), 2, "{:#?}", cluster.said);
-    assert_ne!(cluster.job("j").state, JobState::Finished, "nobody has its last rows yet: {:#?}", cluster.said);
+    assert_eq!(cluster.lines("deploy from 1").len(), 2, "{:#?}", cluster.transcript);
+    assert_ne!(cluster.job("j").state, JobState::Finished, "nobody has its last rows yet: {:#?}", cluster.transcript);
     let deployed: Vec<_> =
         cluster.workers["w1"].held.iter().map(|(id, (_, deploy))| (id.clone(), deploy.clone())).collect();
     for (id, deploy) in deployed {
@@ -322,7 +322,7 @@ fn restarted_region_counts_as_committed_only_when_its_sinks_report_it() {
             cluster.says_of("w1", id.clone(), event);
         }
     }
-    assert_eq!(cluster.job("j").state, JobState::Finished, "{:#?}", cluster.said);
+    assert_eq!(cluster.job("j").state, JobState::Finished, "{:#?}", cluster.transcript);
 }
 
 #[test]
@@ -366,10 +366,10 @@ fn checkpoint_does_not_wait_for_acks_of_restarting_tasks() {
     assert_eq!(cluster.worker("w1").held.values().filter(|(phase, _)| *phase == Phase::Starting).count(), 1);
     cluster.forget();
     cluster.pass(5_000);
-    assert!(cluster.lines("trigger").is_empty(), "{:#?}", cluster.said);
+    assert!(cluster.lines("trigger").is_empty(), "{:#?}", cluster.transcript);
     cluster.says("w1", COUNTS, Event::Running);
     cluster.pass(20);
-    assert_eq!(cluster.lines("trigger").len(), 4, "{:#?}", cluster.said);
+    assert_eq!(cluster.lines("trigger").len(), 4, "{:#?}", cluster.transcript);
 }
 
 #[test]
@@ -384,6 +384,6 @@ INSERT INTO copies SELECT k FROM a;";
         cluster.start("w1", 4);
         cluster.submit("j", &plan_of(&format!("{none}{sql}"), 1, &[]));
         cluster.pass(61_000);
-        assert_eq!(cluster.job("j").completed, expected, "{:#?}", cluster.said);
+        assert_eq!(cluster.job("j").completed, expected, "{:#?}", cluster.transcript);
     }
 }

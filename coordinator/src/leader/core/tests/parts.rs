@@ -22,7 +22,7 @@ fn saved() -> (Cluster, Machine, String, String) {
     };
     [0, 1].into_iter().for_each(|region| cluster.ends(region));
     cluster.pass(20);
-    assert_eq!(cluster.job(&job).state, JobState::Finished, "{:#?}", cluster.said);
+    assert_eq!(cluster.job(&job).state, JobState::Finished, "{:#?}", cluster.transcript);
     cluster.restart_leader();
     cluster.dial("w1");
     gateway.dial(&mut cluster).expect("it is back");
@@ -56,7 +56,7 @@ fn job_that_ends_waits_for_what_its_sites_have_read() {
             gateway.says(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
             let checkpoints = cluster.lines("trigger").len();
             cluster.pass(pause_ms);
-            assert_eq!(stops(&cluster), over, "{state}: {:#?}", cluster.said);
+            assert_eq!(stops(&cluster), over, "{state}: {:#?}", cluster.transcript);
             assert!(over || cluster.lines("trigger").len() > checkpoints, "the site's rows wait for checkpoints");
         }
         // One site is offline, and one runs a version that does not support this way of stopping.
@@ -66,7 +66,7 @@ fn job_that_ends_waits_for_what_its_sites_have_read() {
             cluster.pass(60_000);
             assert_eq!(stops(&cluster), force);
             if !force {
-                assert!(cluster.job(&job).reason.contains("away: plant-a"), "{}", cluster.job(&job).reason);
+                assert!(cluster.job(&job).reason.contains("offline: plant-a"), "{}", cluster.job(&job).reason);
                 cluster.restart_leader();
                 cluster.dial("w1");
                 cluster.pass(60_000);
@@ -74,7 +74,7 @@ fn job_that_ends_waits_for_what_its_sites_have_read() {
                 let stop = StopJobRequest { job, force: true, ..StopJobRequest::default() };
                 answer(&mut cluster, Request::StopJob(stop)).expect("it waits no more");
                 cluster.pass(1_000);
-                assert!(stops(&cluster), "{:#?}", cluster.said);
+                assert!(stops(&cluster), "{:#?}", cluster.transcript);
             }
         }
         let (mut cluster, _gateway, _) = stopped(false);
@@ -112,7 +112,7 @@ fn site_parts_resume_in_the_first_job_started_from_the_savepoint() {
     let second = submit(&mut cluster, again()).expect("it starts").job;
     assert_eq!((cluster.job(&second).revision, held(&gateway)), (2, vec![(job.clone(), 1, true)]));
     cluster.pass(3_000);
-    assert_eq!(held(&gateway), [(job.clone(), 2, false)], "{:#?}", cluster.said);
+    assert_eq!(held(&gateway), [(job.clone(), 2, false)], "{:#?}", cluster.transcript);
     cluster.restart_leader();
     assert_eq!(cluster.job(&second).above(), None);
     submit(&mut cluster, again()).expect("it starts");
@@ -148,7 +148,7 @@ fn cancel_reports_unsent_rows_of_sites() {
     assert_eq!(lost(&mut cluster, true), "7 rows at 1 site had not been sent: deleted with the job");
     gateway.hang_up(&mut cluster);
     let said = lost(&mut cluster, false);
-    assert!(said.starts_with("7 rows at 1 site") && said.ends_with("; 1 site, now away, may have more"), "{said}");
+    assert!(said.starts_with("7 rows at 1 site") && said.ends_with("; 1 site, now offline, may have more"), "{said}");
     assert!(cluster.job(&job).events.iter().any(|event| event.message == said));
 }
 
@@ -166,7 +166,12 @@ fn held_part_keeps_its_state_and_resumes_with_a_new_revision() {
     };
     answer(&mut cluster, hold(true)).expect("it is to stop");
     cluster.pass(20);
-    assert_eq!((state(&mut cluster).as_str(), cluster.worker("w1").held.len()), ("STOPPED", 0), "{:#?}", cluster.said);
+    assert_eq!(
+        (state(&mut cluster).as_str(), cluster.worker("w1").held.len()),
+        ("STOPPED", 0),
+        "{:#?}",
+        cluster.transcript
+    );
     let newest = cluster.job(&job).newest().expect("its last").epoch;
     cluster.restart_leader();
     cluster.dial("w1");
@@ -174,11 +179,11 @@ fn held_part_keeps_its_state_and_resumes_with_a_new_revision() {
     submit(&mut cluster, from_above(OTHER)).expect("it fits");
     cluster.pass(5_000);
     assert_eq!(state(&mut cluster), "STOPPED");
-    assert!(cluster.lines("deploy").is_empty(), "{:#?}", cluster.said);
+    assert!(cluster.lines("deploy").is_empty(), "{:#?}", cluster.transcript);
     answer(&mut cluster, hold(false)).expect("it goes on");
     cluster.pass(3_000);
     assert_eq!((state(&mut cluster).as_str(), cluster.job(&job).sql.as_str()), ("RUNNING", OTHER));
-    assert!(!cluster.lines(&format!("deploy from {newest}")).is_empty(), "{:#?}", cluster.said);
+    assert!(!cluster.lines(&format!("deploy from {newest}")).is_empty(), "{:#?}", cluster.transcript);
     // Workers that run none of the job's tasks are notified of its end too.
     answer(&mut cluster, hold(true)).expect("it is to stop");
     cluster.pass(20);
@@ -212,7 +217,7 @@ fn finished_part_does_not_reread_its_inputs_for_a_new_revision() {
     let job = submit(&mut cluster, from_above(SQL)).expect("new").job;
     [0, 1].into_iter().for_each(|region| cluster.ends(region));
     cluster.pass(20);
-    assert_eq!(cluster.job(&job).state, JobState::Finished, "{:#?}", cluster.said);
+    assert_eq!(cluster.job(&job).state, JobState::Finished, "{:#?}", cluster.transcript);
     let last = cluster.job(&job).newest().expect("its last").epoch;
     cluster.forget();
     submit(&mut cluster, from_above(OTHER)).expect("it starts again");
@@ -221,7 +226,7 @@ fn finished_part_does_not_reread_its_inputs_for_a_new_revision() {
         cluster.lines("deploy").len(),
         cluster.lines(&format!("deploy from {last}")).len() + 1,
         "{:#?}",
-        cluster.said
+        cluster.transcript
     );
     assert_eq!(cluster.worker("w1").held.len(), 2);
 }
@@ -255,7 +260,7 @@ fn second_force_ends_a_job_without_connected_sites() {
         let stop = StopJobRequest { job: job.clone(), force, ..StopJobRequest::default() };
         answer(&mut cluster, Request::StopJob(stop)).expect("it is to stop");
         cluster.pass(60_000);
-        assert_eq!(!cluster.lines("stop, drain").is_empty(), over, "force {force}: {:#?}", cluster.said);
+        assert_eq!(!cluster.lines("stop, drain").is_empty(), over, "force {force}: {:#?}", cluster.transcript);
     }
 }
 
@@ -286,11 +291,11 @@ fn job_that_runs_at_sites_only_runs_until_it_is_ended() {
     submit(&mut cluster, SubmitRequest { replace: job.clone(), ..text("a") }).expect("it fits");
     cluster.pass(3_000);
     let stage = |cluster: &Cluster| cluster.job(&job).replacement.clone().expect("replaced").stage;
-    assert_eq!((cluster.worker("w1").held.len(), stage(&cluster)), (2, Stage::Running), "{:#?}", cluster.said);
+    assert_eq!((cluster.worker("w1").held.len(), stage(&cluster)), (2, Stage::Running), "{:#?}", cluster.transcript);
     cluster.replan = Some(nothing());
     submit(&mut cluster, SubmitRequest { replace: job.clone(), ..text("b") }).expect("it fits");
     cluster.pass(3_000);
-    assert_eq!((cluster.worker("w1").held.len(), stage(&cluster)), (0, Stage::Running), "{:#?}", cluster.said);
+    assert_eq!((cluster.worker("w1").held.len(), stage(&cluster)), (0, Stage::Running), "{:#?}", cluster.transcript);
     assert_eq!(cluster.job(&job).state, JobState::Running);
     answer(&mut cluster, stop(None)).expect("stopped");
     assert_eq!(cluster.job(&job).state, JobState::Finished);
@@ -344,5 +349,5 @@ fn trial_revision_completes_its_first_checkpoint_while_waiting_for_sites() {
     let said = SiteJob { job: job.clone(), revision: 1, state: "STOPPING".into(), ..SiteJob::default() };
     gateway.says(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
     cluster.pass(5_000);
-    assert_eq!(stage(&cluster), Stage::Running, "{:#?}", cluster.said);
+    assert_eq!(stage(&cluster), Stage::Running, "{:#?}", cluster.transcript);
 }

@@ -82,7 +82,7 @@ fn region_restarts_if_its_worker_is_lost_during_placement() {
     cluster.start("w2", 2);
     cluster.pass(10_000);
     cluster.pass(2_000);
-    assert_eq!(cluster.job("j").state, JobState::Running, "{:#?}", cluster.said);
+    assert_eq!(cluster.job("j").state, JobState::Running, "{:#?}", cluster.transcript);
 }
 
 #[test]
@@ -100,11 +100,11 @@ fn lost_worker_restarts_only_the_regions_that_ran_there() {
     assert_eq!(cluster.job("j").state, JobState::Restarting);
     assert!(cluster.job("j").cause.contains("no heartbeat for 10000 ms"), "{}", cluster.job("j").cause);
     cluster.pass(2_000);
-    assert_eq!(cluster.job("j").state, JobState::Running, "{:#?}", cluster.said);
+    assert_eq!(cluster.job("j").state, JobState::Running, "{:#?}", cluster.transcript);
     assert_eq!(cluster.places(COUNTS), ["w3".to_string()].into());
     assert_eq!(cluster.incarnation(COPIES), copies);
     let newest = cluster.lines("deploy from");
-    assert_eq!(newest.len(), 1, "{:#?}", cluster.said);
+    assert_eq!(newest.len(), 1, "{:#?}", cluster.transcript);
     assert!(newest[0].ends_with("0#3"), "{newest:?}");
     assert_eq!(cluster.job("j").restarts, 1);
 }
@@ -132,7 +132,7 @@ fn job_without_restarts_fails_with_its_cause_and_frees_its_slots() {
     let job = cluster.job("j");
     assert_eq!(job.state, JobState::Failed);
     assert!(job.reason.contains("the disk is full"), "{}", job.reason);
-    assert!(cluster.workers.values().all(|worker| worker.held.is_empty()), "{:#?}", cluster.said);
+    assert!(cluster.workers.values().all(|worker| worker.held.is_empty()), "{:#?}", cluster.transcript);
     cluster.submit("k", &plan("", 2, &[]));
     assert_eq!(cluster.job("k").state, JobState::Running);
 }
@@ -148,17 +148,17 @@ fn new_leader_keeps_running_tasks_and_aborts_in_flight_checkpoints() {
     cluster.forget();
     cluster.dial("w1");
     cluster.pass(1_000);
-    assert!(cluster.lines("trigger").is_empty(), "w2 has not come back: {:#?}", cluster.said);
+    assert!(cluster.lines("trigger").is_empty(), "w2 has not come back: {:#?}", cluster.transcript);
     cluster.worker("w2").acks = true;
     cluster.dial("w2");
     assert_eq!(before, (cluster.incarnation(COUNTS), cluster.incarnation(COPIES), cluster.job("j").restarts));
-    assert!(cluster.lines("deploy").is_empty() && cluster.lines("cancel").is_empty(), "{:#?}", cluster.said);
+    assert!(cluster.lines("deploy").is_empty() && cluster.lines("cancel").is_empty(), "{:#?}", cluster.transcript);
     // Each worker learns which checkpoint is complete, and that all later reserved epochs are aborted.
     for line in ["w1: complete 1 0#1", "w2: complete 1 1#2", "w1: abort 33 1#2", "w2: abort 33 0#1"] {
         cluster.at(line);
     }
     cluster.pass(1_000);
-    assert_eq!(cluster.lines("complete 34").len(), 4, "2 may have been given out: {:#?}", cluster.said);
+    assert_eq!(cluster.lines("complete 34").len(), 4, "2 may have been given out: {:#?}", cluster.transcript);
 }
 
 #[test]
@@ -189,13 +189,13 @@ fn worker_that_does_not_come_back_to_a_new_leader_is_lost() {
     cluster.pass(9_000);
     assert_eq!(cluster.job("j").restarts, 0);
     cluster.pass(1_000);
-    assert_eq!(cluster.job("j").restarts, 2, "both regions ran there: {:#?}", cluster.said);
+    assert_eq!(cluster.job("j").restarts, 2, "both regions ran there: {:#?}", cluster.transcript);
     cluster.pass(2_000);
-    assert_eq!(cluster.job("j").state, JobState::Pending, "{:#?}", cluster.said);
+    assert_eq!(cluster.job("j").state, JobState::Pending, "{:#?}", cluster.transcript);
     cluster.worker("w2").boot += 1;
     cluster.worker("w2").held.clear();
     cluster.dial("w2");
-    assert_eq!(cluster.job("j").state, JobState::Running, "{:#?}", cluster.said);
+    assert_eq!(cluster.job("j").state, JobState::Running, "{:#?}", cluster.transcript);
 }
 
 #[test]
@@ -233,8 +233,8 @@ fn late_events_of_an_old_deployment_change_nothing() {
     cluster.says_of("w2", old.clone(), Event::Stopped);
     cluster.says_of("w2", old, Event::Running);
     assert_eq!(*cluster.core.meta(), before);
-    assert!(cluster.lines("trigger").is_empty() && cluster.lines("deploy").is_empty(), "{:#?}", cluster.said);
-    assert!(!cluster.lines("w2: cancel 0#1").is_empty(), "it is told that nobody wants it: {:#?}", cluster.said);
+    assert!(cluster.lines("trigger").is_empty() && cluster.lines("deploy").is_empty(), "{:#?}", cluster.transcript);
+    assert!(!cluster.lines("w2: cancel 0#1").is_empty(), "it is told that nobody wants it: {:#?}", cluster.transcript);
 }
 
 #[test]
@@ -246,8 +246,8 @@ fn worker_that_comes_back_in_time_keeps_its_tasks_and_learns_what_it_has_missed(
     cluster.pass(1_000);
     cluster.forget();
     cluster.dial("w2");
-    assert!(cluster.at("w2: complete 1 0#1") < cluster.at("w2: trigger 2 0#1"), "{:#?}", cluster.said);
-    assert_eq!(cluster.lines("complete 2").len(), 4, "{:#?}", cluster.said);
+    assert!(cluster.at("w2: complete 1 0#1") < cluster.at("w2: trigger 2 0#1"), "{:#?}", cluster.transcript);
+    assert_eq!(cluster.lines("complete 2").len(), 4, "{:#?}", cluster.transcript);
     // A checkpoint is aborted while the worker is disconnected.
     cluster.hang_up("w2");
     cluster.pass(1_000);
@@ -257,7 +257,7 @@ fn worker_that_comes_back_in_time_keeps_its_tasks_and_learns_what_it_has_missed(
     cluster.forget();
     cluster.dial("w2");
     for held in ["w2: cancel 0#1", "w2: cancel 1#2"] {
-        assert!(!cluster.lines(held).is_empty(), "{:#?}", cluster.said);
+        assert!(!cluster.lines(held).is_empty(), "{:#?}", cluster.transcript);
     }
 }
 
@@ -271,7 +271,7 @@ fn reconnected_worker_is_notified_of_a_failed_checkpoint() {
     cluster.says("w1", COUNTS, Event::Declined { epoch: Epoch(1), subtask, reason: "disk full".into() });
     cluster.forget();
     cluster.dial("w2");
-    assert_eq!(cluster.lines("w2: abort 1").len(), 2, "{:#?}", cluster.said);
+    assert_eq!(cluster.lines("w2: abort 1").len(), 2, "{:#?}", cluster.transcript);
     assert!(cluster.lines("w2: cancel").is_empty() && cluster.lines("w2: trigger 1").is_empty());
 }
 
@@ -302,7 +302,7 @@ fn failed_tasks_whose_worker_missed_the_cancel_are_cancelled_when_it_comes_back(
     cluster.pass(10_000);
     cluster.forget();
     cluster.dial(lost);
-    assert_eq!(cluster.lines(&format!("{lost}: cancel 0#1")).len(), 1, "{:#?}", cluster.said);
+    assert_eq!(cluster.lines(&format!("{lost}: cancel 0#1")).len(), 1, "{:#?}", cluster.transcript);
 }
 
 #[test]
@@ -312,12 +312,12 @@ fn duplicate_worker_id_is_refused_while_the_first_is_connected() {
     let held = std::mem::take(&mut cluster.worker("w1").held);
     cluster.worker("w1").boot = 7;
     cluster.dial("w1");
-    assert_eq!(cluster.lines("w1: refused").len(), 1, "{:#?}", cluster.said);
+    assert_eq!(cluster.lines("w1: refused").len(), 1, "{:#?}", cluster.transcript);
     assert_eq!(cluster.worker("w1").session, None, "its stream is closed");
     let first_worker = cluster.worker("w1");
     (first_worker.session, first_worker.held, first_worker.boot) = (first, held, 1);
     cluster.pass(1_000);
-    assert_eq!(cluster.lines("complete 1").len(), 4, "the first goes on: {:#?}", cluster.said);
+    assert_eq!(cluster.lines("complete 1").len(), 4, "the first goes on: {:#?}", cluster.transcript);
     // A new stream from the same process replaces the old one, which may already be dead.
     cluster.dial("w1");
     assert_eq!(cluster.lines(&format!("close {}", first.expect("connected").0)).len(), 1);

@@ -74,7 +74,7 @@ fn same_sql_changes_nothing() {
     let before = cluster.core.meta().clone();
     let response = replace(&mut cluster, SQL);
     assert!(response.unchanged && response.revision == 1 && !response.plan.is_empty(), "{response:?}");
-    assert_eq!((cluster.core.meta(), cluster.said.len()), (&before, 0));
+    assert_eq!((cluster.core.meta(), cluster.transcript.len()), (&before, 0));
     // A different parallelism counts as a change.
     let id = ask(&mut cluster, SubmitRequest { parallelism: Some(2), ..request(SQL) });
     assert!(matches!(&cluster.replies[&id], Ok(Response::Submit(response)) if !response.unchanged));
@@ -85,9 +85,9 @@ fn new_revision_starts_from_a_checkpoint_and_is_final_after_its_first() {
     let mut cluster = running(&[("w1", 4)]);
     let response = replace(&mut cluster, OTHER);
     assert_eq!((response.revision, response.unchanged), (2, false));
-    assert!(cluster.at("record 2") < cluster.at("w1: cancel 0#1"), "{:#?}", cluster.said);
+    assert!(cluster.at("record 2") < cluster.at("w1: cancel 0#1"), "{:#?}", cluster.transcript);
     for line in ["w1: cancel 1#2", "w1: deploy from 2 0#3", "w1: deploy from 2 1#4"] {
-        assert!(cluster.at("w1: cancel 0#1") <= cluster.at(line), "{:#?}", cluster.said);
+        assert!(cluster.at("w1: cancel 0#1") <= cluster.at(line), "{:#?}", cluster.transcript);
     }
     let job = cluster.job("j");
     assert_eq!((job.sql.as_str(), job.state, job.restarts), (OTHER, JobState::Running, 0));
@@ -128,9 +128,9 @@ fn revision_that_fails_before_its_first_checkpoint_is_rolled_back() {
         assert_eq!((job.sql.as_str(), job.state), (SQL, JobState::Running), "{:#?}", job.events);
         assert_eq!((stands(&cluster).0, job.next_revision()), (1, 3));
         assert!(given_up(&cluster).contains("a bad row"), "{:?}", stands(&cluster));
-        assert_eq!(cluster.lines("deploy from 2").len(), 2, "where it was replaced: {:#?}", cluster.said);
+        assert_eq!(cluster.lines("deploy from 2").len(), 2, "where it was replaced: {:#?}", cluster.transcript);
         cluster.pass(1_000);
-        assert_eq!(cluster.lines("complete 3").len(), 2, "{:#?}", cluster.said);
+        assert_eq!(cluster.lines("complete 3").len(), 2, "{:#?}", cluster.transcript);
     }
 }
 
@@ -198,12 +198,12 @@ fn replacement_and_rollback_survive_a_leader_change() {
     cluster.restart_leader();
     cluster.worker("w1").acks = true;
     cluster.dial("w1");
-    assert_eq!(stands(&cluster), (2, 2, Stage::Starting), "{:#?}", cluster.said);
+    assert_eq!(stands(&cluster), (2, 2, Stage::Starting), "{:#?}", cluster.transcript);
     cluster.restart_leader();
     cluster.dial("w1");
     cluster.blames("w1", 0, "a bad row");
     cluster.pass(20);
-    assert_eq!((stands(&cluster).0, cluster.job("j").state), (1, JobState::Running), "{:#?}", cluster.said);
+    assert_eq!((stands(&cluster).0, cluster.job("j").state), (1, JobState::Running), "{:#?}", cluster.transcript);
     assert_eq!(cluster.job("j").sql, SQL);
 }
 
@@ -217,7 +217,7 @@ fn revision_without_periodic_checkpoints_still_takes_its_first() {
     cluster.pass(1_000);
     assert_eq!(stands(&cluster), (2, 2, Stage::Running));
     cluster.pass(60_000);
-    assert_eq!(cluster.lines("complete 4").len(), 0, "{:#?}", cluster.said);
+    assert_eq!(cluster.lines("complete 4").len(), 0, "{:#?}", cluster.transcript);
 }
 
 #[test]
@@ -226,8 +226,8 @@ fn failing_job_is_replaced_without_a_checkpoint() {
     cluster.blames("w1", COPIES, "a bad row");
     assert_eq!(cluster.job("j").state, JobState::Restarting);
     replace(&mut cluster, OTHER);
-    assert_eq!(cluster.job("j").state, JobState::Running, "{:#?}", cluster.said);
-    assert_eq!(cluster.lines("deploy from 1").len(), 2, "{:#?}", cluster.said);
+    assert_eq!(cluster.job("j").state, JobState::Running, "{:#?}", cluster.transcript);
+    assert_eq!(cluster.lines("deploy from 1").len(), 2, "{:#?}", cluster.transcript);
     // A job that keeps failing, whose replacement was requested while it was being deployed.
     cluster.pass(1_000);
     cluster.worker("w1").runs = false;
@@ -252,14 +252,14 @@ fn workers_know_whether_a_revision_is_on_trial() {
     replace(&mut cluster, OTHER);
     assert_eq!((stands(&cluster), on_trial(&cluster)), ((2, 2, Stage::Starting), [true].into()));
     cluster.blames("w1", COPIES, "no broker");
-    assert_eq!((stands(&cluster).0, on_trial(&cluster)), (1, [false].into()), "{:#?}", cluster.said);
+    assert_eq!((stands(&cluster).0, on_trial(&cluster)), (1, [false].into()), "{:#?}", cluster.transcript);
     replace(&mut cluster, OTHER);
     cluster.pass(2_000);
     assert_eq!(stands(&cluster), (3, 3, Stage::Running));
     cluster.blames("w1", COPIES, "the broker went away later");
     cluster.blames("w1", COUNTS, "the broker went away later");
     cluster.pass(5_000);
-    assert_eq!((stands(&cluster).0, on_trial(&cluster)), (3, [false].into()), "{:#?}", cluster.said);
+    assert_eq!((stands(&cluster).0, on_trial(&cluster)), (3, [false].into()), "{:#?}", cluster.transcript);
 }
 
 #[test]
@@ -273,7 +273,7 @@ fn unscheduled_job_is_replaced_immediately() {
     let error = cluster.replies[&id].as_ref().expect_err("it needs two slots");
     assert!(error.code == Code::Conflict && error.message.contains("would not fit"), "{error}");
     replace(&mut cluster, LESS);
-    assert_eq!((cluster.job("j").state, stands(&cluster).0), (JobState::Running, 2), "{:#?}", cluster.said);
+    assert_eq!((cluster.job("j").state, stands(&cluster).0), (JobState::Running, 2), "{:#?}", cluster.transcript);
 }
 
 #[test]
@@ -282,7 +282,7 @@ fn dry_run_is_checked_and_changes_nothing() {
     let before = cluster.core.meta().clone();
     let id = ask(&mut cluster, SubmitRequest { dry_run: true, ..request(OTHER) });
     assert!(matches!(&cluster.replies[&id], Ok(Response::Submit(response)) if response.revision == 2));
-    assert_eq!((cluster.core.meta(), cluster.said.len()), (&before, 0));
+    assert_eq!((cluster.core.meta(), cluster.transcript.len()), (&before, 0));
 }
 
 #[test]
@@ -292,10 +292,10 @@ fn state_created_since_the_submission_is_not_lost_silently() {
         cluster.worker("w1").state = vec![1];
         ask(&mut cluster, SubmitRequest { allow_non_restored_state: lets_state_go, ..request(LESS) });
         if lets_state_go {
-            assert_eq!(stands(&cluster), (2, 2, Stage::Starting), "{:#?}", cluster.said);
+            assert_eq!(stands(&cluster), (2, 2, Stage::Starting), "{:#?}", cluster.transcript);
         } else {
             assert!(given_up(&cluster).contains("`GroupAggregate("), "{:?}", stands(&cluster));
-            assert!(cluster.lines("cancel").is_empty() && cluster.job("j").sql == SQL, "{:#?}", cluster.said);
+            assert!(cluster.lines("cancel").is_empty() && cluster.job("j").sql == SQL, "{:#?}", cluster.transcript);
         }
         cluster.pass(1_000);
         assert_eq!(cluster.job("j").state, JobState::Running);
@@ -321,7 +321,7 @@ fn dropped_state_is_an_event_once_rollback_is_impossible() {
         let losses = losses(&cluster);
         assert_eq!(losses.len(), usize::from(!fails), "{losses:?}");
         for told in losses {
-            assert!(told.starts_with("new text, from checkpoint 2: "), "{told}");
+            assert!(told.starts_with("new revision, from checkpoint 2: "), "{told}");
             assert!(told.contains("34 open windows of 3 keys of `GroupAggregate(by k)` are lost"), "{told}");
         }
     }
@@ -334,7 +334,12 @@ fn removed_sinks_commit_their_last_rows_first() {
         cluster.worker("w1").commits = false;
         replace(&mut cluster, LESS);
         cluster.pass(1_000);
-        assert_eq!((stands(&cluster).2, cluster.lines("cancel").len()), (Stage::Waiting, 0), "{:#?}", cluster.said);
+        assert_eq!(
+            (stands(&cluster).2, cluster.lines("cancel").len()),
+            (Stage::Waiting, 0),
+            "{:#?}",
+            cluster.transcript
+        );
         cluster.worker("w1").commits = true;
         match how {
             "they do" => {
@@ -356,9 +361,9 @@ fn removed_sinks_commit_their_last_rows_first() {
                 assert!(told, "{:#?}", cluster.job("j").events);
             }
         }
-        assert_eq!(stands(&cluster).0, 2, "{how}: {:#?}", cluster.said);
+        assert_eq!(stands(&cluster).0, 2, "{how}: {:#?}", cluster.transcript);
         cluster.pass(1_000);
-        assert_eq!(stands(&cluster), (2, 2, Stage::Running), "{how}: {:#?}", cluster.said);
+        assert_eq!(stands(&cluster), (2, 2, Stage::Running), "{how}: {:#?}", cluster.transcript);
     }
 }
 
@@ -374,12 +379,12 @@ fn one_change_at_a_time_but_a_trial_revision_can_be_replaced() {
     assert!(error.code == Code::Conflict && error.message.contains("revision 2 takes the place"), "{error}");
     cluster.worker("w1").acks = true;
     cluster.fails("w1", COPIES, "so that it starts at once");
-    assert_eq!(stands(&cluster), (2, 2, Stage::Starting), "{:#?}", cluster.said);
+    assert_eq!(stands(&cluster), (2, 2, Stage::Starting), "{:#?}", cluster.transcript);
     cluster.worker("w1").acks = false;
     replace(&mut cluster, LESS);
     assert_eq!(stands(&cluster), (2, 3, Stage::Waiting));
     cluster.blames("w1", 0, "a bad row");
-    assert_eq!(stands(&cluster), (3, 3, Stage::Starting), "the next one need not wait: {:#?}", cluster.said);
+    assert_eq!(stands(&cluster), (3, 3, Stage::Starting), "the next one need not wait: {:#?}", cluster.transcript);
     cluster.blames("w1", 0, "another");
     assert_eq!((stands(&cluster).0, cluster.job("j").sql.as_str()), (1, SQL), "the last that has worked");
 }
@@ -408,7 +413,7 @@ fn stop_and_cancel_overtake_a_replacement() {
     cluster.ends(COUNTS);
     cluster.ends(COPIES);
     cluster.pass(20);
-    assert_eq!(cluster.job("j").state, JobState::Finished, "{:#?}", cluster.said);
+    assert_eq!(cluster.job("j").state, JobState::Finished, "{:#?}", cluster.transcript);
 }
 
 #[test]
@@ -453,6 +458,6 @@ fn removed_sinks_commit_first_after_losing_a_worker_with_several_regions() {
     cluster.dial("w1");
     cluster.pass(5_000);
     // The previous revision starts once more and commits, then the new one starts from the next checkpoint.
-    assert_eq!(cluster.lines("w1: deploy from 2").len(), 2, "{:#?}", cluster.said);
-    assert_eq!(stands(&cluster), (2, 2, Stage::Running), "{:#?}", cluster.said);
+    assert_eq!(cluster.lines("w1: deploy from 2").len(), 2, "{:#?}", cluster.transcript);
+    assert_eq!(stands(&cluster), (2, 2, Stage::Running), "{:#?}", cluster.transcript);
 }

@@ -58,13 +58,13 @@ fn rescale_restarts_only_what_changes_and_from_a_checkpoint_of_its_own() {
     let Some(Ok(Response::RescaleJob(response))) = cluster.replies.get(&id) else { panic!("{:?}", cluster.replies) };
     assert!(response.restarting > 0 && response.untouched > 0, "{response:?}");
     // The scripted cluster responds instantly, so the checkpoint and the deployment are already done.
-    assert!(cluster.at("record 2") < cluster.at("w1: deploy from 2 0#3"), "{:#?}", cluster.said);
+    assert!(cluster.at("record 2") < cluster.at("w1: deploy from 2 0#3"), "{:#?}", cluster.transcript);
     assert_eq!(cluster.lines("cancel"), ["w1: cancel 0#1"]);
     assert_eq!((width(&cluster, COUNTS), width(&cluster, COPIES)), (2, 1));
     assert_eq!(cluster.incarnation(COPIES), Some(Incarnation(2)), "untouched");
     assert_eq!((cluster.job("j").state, cluster.job("j").restarts), (JobState::Running, 0));
     cluster.pass(1_000);
-    assert_eq!(cluster.lines("complete 3").len(), 2, "{:#?}", cluster.said);
+    assert_eq!(cluster.lines("complete 3").len(), 2, "{:#?}", cluster.transcript);
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn rescale_is_aborted_if_its_checkpoint_fails_but_not_if_interrupted() {
     assert!(cluster.job("j").pending.is_some());
     cluster.worker("w1").acks = true;
     cluster.pass(2_000);
-    assert_eq!((width(&cluster, COUNTS), width(&cluster, COPIES)), (2, 2), "{:#?}", cluster.said);
+    assert_eq!((width(&cluster, COUNTS), width(&cluster, COPIES)), (2, 2), "{:#?}", cluster.transcript);
     cluster.replan = Some(plan(TOLERANT, 1, &[]));
     cluster.worker("w1").acks = false;
     cluster.ask(rescale(1));
@@ -113,7 +113,7 @@ fn rescale_is_aborted_if_its_checkpoint_fails_but_not_if_interrupted() {
     cluster.says("w1", COPIES, declined);
     let job = cluster.job("j");
     assert!(job.pending.is_none(), "{:#?}", job.events);
-    assert!(job.events.back().expect("some").message.contains("given up"), "{:#?}", job.events);
+    assert!(job.events.back().expect("some").message.contains("aborted"), "{:#?}", job.events);
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn rescale_survives_a_leader_change() {
     cluster.restart_leader();
     cluster.worker("w1").acks = true;
     cluster.dial("w1");
-    assert_eq!((width(&cluster, COUNTS), width(&cluster, COPIES)), (2, 2), "{:#?}", cluster.said);
+    assert_eq!((width(&cluster, COUNTS), width(&cluster, COPIES)), (2, 2), "{:#?}", cluster.transcript);
     assert_eq!(cluster.job("j").state, JobState::Running);
 }
 
@@ -162,8 +162,8 @@ fn stop_overtakes_a_pending_rescale() {
         cluster.ends(COUNTS);
         cluster.ends(COPIES);
         cluster.pass(20);
-        assert_eq!(cluster.job("j").state, JobState::Finished, "{:#?}", cluster.said);
-        assert_eq!(cluster.lines("cancel").len(), 2, "never deployed anew: {:#?}", cluster.said);
+        assert_eq!(cluster.job("j").state, JobState::Finished, "{:#?}", cluster.transcript);
+        assert_eq!(cluster.lines("cancel").len(), 2, "never deployed anew: {:#?}", cluster.transcript);
     }
 }
 
@@ -178,13 +178,13 @@ fn rescale_during_the_final_checkpoint_is_dropped() {
     cluster.ends(COPIES);
     cluster.start_log();
     cluster.pass(20);
-    assert_eq!(cluster.lines("complete 1").len(), 2, "{:#?}", cluster.said);
-    assert!(cluster.lines("deploy from").is_empty(), "nothing is published twice: {:#?}", cluster.said);
+    assert_eq!(cluster.lines("complete 1").len(), 2, "{:#?}", cluster.transcript);
+    assert!(cluster.lines("deploy from").is_empty(), "nothing is published twice: {:#?}", cluster.transcript);
     cluster.kill("w1");
     cluster.worker("w1").commits = true;
     cluster.dial("w1");
     cluster.pass(2_000);
-    assert_eq!(cluster.job("j").state, JobState::Finished, "{:#?}", cluster.said);
+    assert_eq!(cluster.job("j").state, JobState::Finished, "{:#?}", cluster.transcript);
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn drained_worker_gives_its_regions_to_others_and_gets_nothing_until_it_is_uncor
     let drained = if cluster.places(COUNTS).contains("w1") { "w1" } else { "w2" };
     let rest = if drained == "w1" { "w2" } else { "w1" };
     cluster.ask(drain(drained));
-    assert_eq!(cluster.places(COUNTS), [rest.to_string()].into(), "{:#?}", cluster.said);
+    assert_eq!(cluster.places(COUNTS), [rest.to_string()].into(), "{:#?}", cluster.transcript);
     assert_eq!(cluster.places(COPIES), [rest.to_string()].into());
     assert!(cluster.worker(drained).held.is_empty());
     assert_eq!(cluster.job("j").restarts, 0, "a move is no failure");
@@ -203,7 +203,7 @@ fn drained_worker_gives_its_regions_to_others_and_gets_nothing_until_it_is_uncor
     cluster.ask(Request::CordonWorker(uncordon));
     assert!(!cluster.core.meta().cordoned.contains(&WorkerId(drained.into())));
     cluster.ask(drain(rest));
-    assert_eq!(cluster.places(COUNTS), [drained.to_string()].into(), "{:#?}", cluster.said);
+    assert_eq!(cluster.places(COUNTS), [drained.to_string()].into(), "{:#?}", cluster.transcript);
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn drain_does_not_forget_the_rescale_that_waits() {
     cluster.worker("w2").acks = true;
     cluster.fails("w2", COPIES, "broken");
     cluster.pass(2_000);
-    assert_eq!(cluster.job("j").state, JobState::Running, "{:#?}", cluster.said);
+    assert_eq!(cluster.job("j").state, JobState::Running, "{:#?}", cluster.transcript);
     assert_eq!(width(&cluster, COUNTS), 2);
     assert_eq!((cluster.places(COUNTS), cluster.places(COPIES)), (["w2".into()].into(), ["w2".into()].into()));
 }
@@ -233,7 +233,7 @@ fn cancelled_job_ends_immediately_and_frees_its_slots() {
     cluster.pass(1_000);
     cluster.ask(Request::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }));
     assert_eq!(cluster.job("j").state, JobState::Cancelled);
-    assert_eq!(cluster.job("k").state, JobState::Running, "{:#?}", cluster.said);
+    assert_eq!(cluster.job("k").state, JobState::Running, "{:#?}", cluster.transcript);
     let again = cluster.ask(Request::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }));
     assert_eq!(cluster.replies[&again].as_ref().expect_err("ended").code, Code::Conflict);
 }
@@ -249,7 +249,11 @@ fn rescale_whose_checkpoint_comes_after_the_cancel_is_forgotten() {
     cluster.start_store(Ok(()));
     cluster.start_log();
     assert_eq!(cluster.job("j").state, JobState::Cancelled);
-    assert!(cluster.worker("w1").held.is_empty() && cluster.lines("deploy from").is_empty(), "{:#?}", cluster.said);
+    assert!(
+        cluster.worker("w1").held.is_empty() && cluster.lines("deploy from").is_empty(),
+        "{:#?}",
+        cluster.transcript
+    );
 }
 
 #[test]
@@ -260,5 +264,5 @@ fn reconnected_worker_learns_that_its_job_was_cancelled() {
     assert_eq!(cluster.worker("w2").held.len(), 2);
     cluster.restart_leader();
     cluster.dial("w2");
-    assert!(cluster.worker("w2").held.is_empty(), "{:#?}", cluster.said);
+    assert!(cluster.worker("w2").held.is_empty(), "{:#?}", cluster.transcript);
 }

@@ -95,7 +95,7 @@ pub struct Cluster {
     pub workers: BTreeMap<&'static str, Worker>,
     pub replies: BTreeMap<RequestId, Result<Response, Error>>,
     /// A line of text for every effect that the leader has emitted.
-    pub said: Vec<String>,
+    pub transcript: Vec<String>,
     pub copies: Vec<(String, Epoch)>,
     /// If set, savepoint copies fail with this error.
     pub copy_error: Option<Error>,
@@ -138,7 +138,7 @@ impl Cluster {
             store: BTreeMap::new(),
             workers: BTreeMap::new(),
             replies: BTreeMap::new(),
-            said: Vec::new(),
+            transcript: Vec::new(),
             copies: Vec::new(),
             copy_error: None,
             replan: None,
@@ -157,7 +157,7 @@ impl Cluster {
             cluster.start(worker, *slots);
         }
         cluster.submit("j", &plan(settings, parallelism, &[]));
-        assert_eq!(cluster.job("j").state, JobState::Running, "{:#?}", cluster.said);
+        assert_eq!(cluster.job("j").state, JobState::Running, "{:#?}", cluster.transcript);
         cluster
     }
 
@@ -196,7 +196,7 @@ impl Cluster {
             Effect::Propose { id, command } => self.decide(id, command, events),
             Effect::Send { worker, session, order } => self.order(worker, session, order, events),
             Effect::Close { session } => {
-                self.said.push(format!("close {}", session.0));
+                self.transcript.push(format!("close {}", session.0));
                 for worker in self.workers.values_mut().filter(|worker| worker.session == Some(session)) {
                     worker.session = None;
                 }
@@ -212,7 +212,7 @@ impl Cluster {
             Effect::Sweep { job, kept, last_completed } => {
                 let kept: Vec<u64> = kept.iter().map(|epoch| epoch.0).collect();
                 let last = last_completed.map_or("the end".to_string(), |epoch| epoch.to_string());
-                self.said.push(format!("sweep all but {kept:?} up to {last}"));
+                self.transcript.push(format!("sweep all but {kept:?} up to {last}"));
                 let away = || Err(Error::new(Code::Unavailable, "the store is away"));
                 let result = self.sweeps.pop_front().unwrap_or(Some(0)).map_or_else(away, Ok);
                 events.push_back(Event::Swept { job, result });
@@ -262,7 +262,7 @@ impl Cluster {
 
     fn decide(&mut self, id: ProposalId, command: Command, events: &mut VecDeque<Event>) {
         self.log.push(command.clone());
-        self.said.push(match &command {
+        self.transcript.push(match &command {
             Command::Complete { checkpoint, .. } => format!("record {}", checkpoint.epoch),
             Command::Reserve { upto, .. } => format!("reserve {upto}"),
             Command::Deploy { regions, .. } => format!("decide to deploy {:?}", regions.keys().collect::<Vec<_>>()),
@@ -276,7 +276,7 @@ impl Cluster {
 
     fn put(&mut self, job: JobId, manifest: Arc<Manifest>) -> Event {
         let epoch = manifest.epoch;
-        self.said.push(format!("put {epoch}"));
+        self.transcript.push(format!("put {epoch}"));
         self.store.insert((job.clone(), epoch), manifest);
         Event::Stored { job, epoch, result: Ok(()) }
     }
@@ -321,12 +321,12 @@ impl Cluster {
         let to = id.0.clone();
         let (deployment, command) = match order.body {
             OrderBody::Welcome { ended_jobs, .. } if ended_jobs.is_empty() => {
-                return self.said.push(format!("{to}: welcome"));
+                return self.transcript.push(format!("{to}: welcome"));
             }
             OrderBody::Welcome { ended_jobs, .. } => {
-                return self.said.push(format!("{to}: welcome, without {}", ended_jobs.join(", ")));
+                return self.transcript.push(format!("{to}: welcome, without {}", ended_jobs.join(", ")));
             }
-            OrderBody::Refused(error) => return self.said.push(format!("{to}: refused: {error}")),
+            OrderBody::Refused(error) => return self.transcript.push(format!("{to}: refused: {error}")),
             OrderBody::Command { deployment, command } => (deployment, command),
         };
         let what = match &command {
@@ -342,7 +342,7 @@ impl Cluster {
             rpc::Command::Stop { drain } => format!("stop, drain {drain}"),
             rpc::Command::Cancel | rpc::Command::End => "cancel".into(),
         };
-        self.said.push(format!("{to}: {what} {}#{}", deployment.region, deployment.incarnation));
+        self.transcript.push(format!("{to}: {what} {}#{}", deployment.region, deployment.incarnation));
         let (_, worker) = self.workers.iter_mut().find(|(name, _)| **name == to).expect("a worker of the test");
         if worker.session != Some(session) {
             return; // the command is lost with its stream
@@ -510,17 +510,17 @@ impl Cluster {
 
     /// The recorded lines that contain `words`, since the last call of `forget`.
     pub fn lines(&self, words: &str) -> Vec<&str> {
-        self.said.iter().map(String::as_str).filter(|line| line.contains(words)).collect()
+        self.transcript.iter().map(String::as_str).filter(|line| line.contains(words)).collect()
     }
 
     pub fn forget(&mut self) {
-        self.said.clear();
+        self.transcript.clear();
     }
 
     /// The position of a line among the recorded lines.
     pub fn at(&self, line: &str) -> usize {
-        let found = self.said.iter().position(|said| said == line);
-        found.unwrap_or_else(|| panic!("`{line}` is not in {:#?}", self.said))
+        let found = self.transcript.iter().position(|recorded| recorded == line);
+        found.unwrap_or_else(|| panic!("`{line}` is not in {:#?}", self.transcript))
     }
 }
 

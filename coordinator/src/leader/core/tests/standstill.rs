@@ -224,7 +224,7 @@ fn stopping_job_reports_the_site_it_waits_for() {
     answer(&mut cluster, Request::StopJob(stop)).expect("all are there");
     gateway.hang_up(&mut cluster);
     cluster.pass(2_000);
-    let why = "waits for sites that are away: plant-a; `efctl stop --force` does not";
+    let why = "waits for sites that are offline: plant-a; `efctl stop --force` does not";
     assert_eq!(reason(&mut cluster), ("site".into(), why.into()));
 }
 
@@ -250,7 +250,7 @@ fn job_reports_when_all_its_sites_are_offline() {
     gateway.hang_up(&mut cluster);
     cluster.pass(5_000);
     let (kind, why) = reason(&mut cluster);
-    assert!(kind == "site" && why.starts_with("waits for site `plant-a`, which is away since 1970-"), "{why}");
+    assert!(kind == "site" && why.starts_with("waits for site `plant-a`, which is offline since 1970-"), "{why}");
     gateway.dial(&mut cluster).expect("welcome");
     cluster.pass(1_000);
     assert_eq!(reason(&mut cluster).0, "");

@@ -34,7 +34,7 @@ fn sql_from_the_parent_is_submitted_once_then_replaced() {
     for request in [Request::Submit(by_hand), Request::RescaleJob(rescale), Request::CancelJob(cancel.clone())] {
         let error = answer(&mut cluster, request).expect_err("decided above");
         assert!(
-            error.code == Code::Conflict && error.message.contains("`pumps-1` of the coordinator above"),
+            error.code == Code::Conflict && error.message.contains("`pumps-1` of this site's parent coordinator"),
             "{error}"
         );
     }
@@ -46,7 +46,7 @@ fn sql_from_the_parent_is_submitted_once_then_replaced() {
     assert_eq!((begun.state, begun.revision, begun.checkpoints.len()), (JobState::Running, 3, 0));
     assert!(begun.incarnation > incarnation && begun.reserved >= reserved, "numbers are given out once");
     cluster.pass(1_000);
-    assert!(cluster.job(&job).newest().is_some_and(|newest| newest.epoch > Epoch(3)), "{:#?}", cluster.said);
+    assert!(cluster.job(&job).newest().is_some_and(|newest| newest.epoch > Epoch(3)), "{:#?}", cluster.transcript);
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn site_that_cannot_be_a_child_is_refused_with_a_reason() {
         ("plant-a/line-3", "cloud", "must be higher"),
         ("plant-b/line-3", "gateway", "must begin with `plant-a/`"),
         ("plant-a", "gateway", "must begin with `plant-a/`"),
-        ("plant-a//3", "gateway", "no name of a site"),
+        ("plant-a//3", "gateway", "not a site name"),
     ] {
         let error = Machine::new(site, tier, 1, 0).dial(&mut cluster).expect_err(expected);
         assert!(error.code == Code::Invalid && error.message.contains(expected), "{error}");
@@ -105,10 +105,10 @@ fn offline_site_can_be_deleted_and_reconnects_as_new() {
     gateway.hang_up(&mut cluster);
     assert_eq!(delete(&mut cluster, "plant-a", true).expect("it is away").name, "plant-a");
     assert_eq!(sites(&mut cluster).len(), 1);
-    cluster.said.clear();
+    cluster.transcript.clear();
     assert_eq!(delete(&mut cluster, "plant-a", false).expect("it is away").jobs.len(), 1);
     assert_eq!(
-        (sites(&mut cluster).len(), cluster.said.join("; ")),
+        (sites(&mut cluster).len(), cluster.transcript.join("; ")),
         (0, "decide; w1: welcome".into()),
         "workers hear of it"
     );
@@ -184,7 +184,7 @@ fn child_sites_of_a_site_are_awaited_and_excluded_like_others() {
     says(&mut cluster, &["gateway"], None);
     assert_eq!(named(&cluster), ["north/1", "plant-a north/2"], "nothing has changed");
     let refused = delete(&mut cluster, "north/1", false).expect_err("it is not known here");
-    assert!(refused.message.contains("is below site `north`: delete it there"), "{refused}");
+    assert!(refused.message.contains("is a child of site `north`: delete it there"), "{refused}");
     says(&mut cluster, &[], None);
     assert_eq!(named(&cluster), ["", "plant-a"], "all were deleted");
 }
@@ -238,7 +238,7 @@ fn long_site_outage_is_one_event_per_outage() {
         let report = Report::Heartbeat(Load { subtasks: vec![load], ..Load::default() });
         cluster.step(Event::Report { worker: WorkerId("w1".into()), session, report });
         cluster.pass(2_000);
-        cluster.job("j").events.iter().filter(|event| event.message.contains("`plant-a`, away since")).count()
+        cluster.job("j").events.iter().filter(|event| event.message.contains("`plant-a`, offline since")).count()
     };
     assert_eq!([said(Some(5), false), said(Some(5), false), said(None, false), said(Some(5), false)], [1; 4]);
     assert_eq!([said(Some(5), true), said(Some(5), true), said(None, false)], [2; 3]);
