@@ -154,7 +154,7 @@ fn pretty_json_tombstones_and_bad_records_are_handled() {
     assert_eq!((summary["tombstones"].as_u64(), summary["failed_rows"].as_u64()), (Some(1), Some(2)), "{summary}");
     let failed = error(Run::sql(work.path(), &copy(kafka, &topic, BOUNDED, ALL)).done());
     assert!(
-        failed.contains(&format!("topic {topic} partition 0 offset 2: expected nothing behind the JSON object")),
+        failed.contains(&format!("topic {topic} partition 0 offset 2: expected nothing after the JSON object")),
         "{failed}"
     );
 }

@@ -1,4 +1,4 @@
-//! Decoders and encoders for connectors of messages: those of `format`, with the schema registry where one is needed.
+//! Creates the decoders and encoders of message connectors: those of `format`, with a schema registry client where one is needed.
 
 use super::Place;
 #[cfg(feature = "schema-registry")]

@@ -1,4 +1,4 @@
-//! `'connector' = 'nexmark'`: the auction model, column by column and only the columns that are read.
+//! `'connector' = 'nexmark'`: generates the auction model's events column by column, and only the columns that are read.
 //!
 //! Of every 50 events 1 is a person, 3 are auctions, 46 are bids. Half of the bids go to a hot auction, three quarters
 //! come from a hot bidder, three quarters of the auctions from a hot seller; prices are log-uniform from 100 to
@@ -42,13 +42,13 @@ const STATES: [(&str, [&str; 3]); 6] = [
 const FIRST: [&str; 12] =
     ["Ada", "Bela", "Chen", "Dora", "Emil", "Fatima", "Goro", "Hana", "Ivo", "Jana", "Kofi", "Lena"];
 const LAST: [&str; 10] = ["Abara", "Brandt", "Castro", "Dvorak", "Eklund", "Fischer", "Gupta", "Haas", "Ito", "Jensen"];
-/// Small enough for the processor's cache.
+/// Size of the buffer of random letters; small enough for the CPU cache.
 const WORDS: usize = 64 << 10;
-/// Length of the longest text.
+/// Maximum length of a generated string.
 const WORD_MAX: usize = 128;
 const PRICES: usize = 1024;
 
-/// Opens one subtask; `clock` gives the time by which `'rows-per-second'` is kept.
+/// Opens one source subtask. `clock` provides the time for the `'rows-per-second'` limit.
 pub fn source(
     spec: &Nexmark,
     physical: &Schema,
@@ -61,7 +61,7 @@ pub fn source(
     Ok(Box::new(Generator::new(rows, total, spec.rows_per_second, place, blobs, clock)?))
 }
 
-/// Rows of a table among the first `events` events.
+/// Number of rows of a table among the first `events` events.
 fn rows_of(table: Option<NexmarkTable>, events: u64) -> u64 {
     let (groups, rest) = (events / TOTAL, events % TOTAL);
     match table {
@@ -146,7 +146,7 @@ fn unknown(field: &Field) -> Error {
     Error::new(Code::Internal, format!("the nexmark model has no column `{}` of type {}", field.name, field.ty))
 }
 
-/// Values of the model by event number. Each use of chance has a seed of its own.
+/// Computes the model's values from event numbers. Each random choice has its own seed.
 struct Model {
     seed: u64,
     rate: u64,
@@ -155,11 +155,11 @@ struct Model {
     words: Vec<u8>,
     /// Entry i is 10^(6 i / PRICES) * 100.
     prices: Vec<f64>,
-    /// By channel number, the hot channels last. Made when the column is first read.
+    /// URLs by channel number, the hot channels last. Built when the column is first read.
     urls: Vec<String>,
 }
 
-/// Which rows of a nested column have a value: those of this table.
+/// For a nested column: the table whose events have a value, and the validity bitmap.
 type Part<'a> = Option<(NexmarkTable, &'a NullBuffer)>;
 
 impl Model {
@@ -248,7 +248,7 @@ impl Model {
 
     #[inline(always)]
     fn time(&self, event: u64) -> i64 {
-        // Division of 128 bits takes as long as the rest of the row.
+        // Avoid 128-bit division where possible: it takes as long as the rest of the row.
         let offset = match event.checked_mul(1000) {
             Some(millis) => (millis / self.rate) as i64,
             None => (event as u128 * 1000 / self.rate as u128) as i64,
@@ -275,7 +275,7 @@ impl Model {
         (low + (high - low) * (at - entry as f64) + 0.5) as u64
     }
 
-    /// Text of `least` to `least + spread - 1` letters, without blanks at its ends.
+    /// Appends a random string of `least` to `least + spread - 1` letters, without leading or trailing spaces.
     #[inline(always)]
     fn cut(&self, bits: u64, least: u64, spread: u64, out: &mut Vec<u8>) {
         let start = below(bits, (WORDS - WORD_MAX) as u64) as usize;
@@ -292,7 +292,7 @@ fn newest_auction(event: u64) -> u64 {
     (event / TOTAL * AUCTIONS + behind_persons).saturating_sub(1)
 }
 
-/// In three of four cases the hot person (`hot` follows it), else an active person or one that joins soon.
+/// Picks a person: in three of four cases the hot person's id plus `hot`, else an active person or one that joins soon.
 #[inline(always)]
 fn person_near(bits: u64, event: u64, hot: u64) -> u64 {
     let newest = event / TOTAL;
@@ -309,7 +309,7 @@ fn name(bits: u64) -> (&'static str, &'static str) {
     (FIRST[below(bits, FIRST.len() as u64) as usize], LAST[below(bits.rotate_left(32), LAST.len() as u64) as usize])
 }
 
-/// In half of the cases one of the hot channels, which have the highest numbers.
+/// Picks a channel: in half of the cases one of the hot channels, which have the highest numbers.
 #[inline(always)]
 fn channel(bits: u64) -> u64 {
     if bits & 1 == 1 { CHANNELS + (bits >> 1 & 3) } else { below(bits, CHANNELS) }
@@ -359,7 +359,7 @@ fn times(events: &[u64], part: Part<'_>, value: impl Fn(u64) -> i64) -> ArrayRef
     Arc::new(TimestampMillisecondArray::new(values(events, part, value), nulls(part)))
 }
 
-/// `about`: expected bytes of a value.
+/// Builds a string column. `about`: the expected length of a value in bytes.
 #[inline(always)]
 fn texts(events: &[u64], part: Part<'_>, about: usize, mut append: impl FnMut(u64, &mut Vec<u8>)) -> ArrayRef {
     let mut bytes: Vec<u8> = Vec::with_capacity(events.len() * (about + 4));

@@ -1,4 +1,4 @@
-//! Connectors whose options the plan carries typed (`ef_proto::connector`), and the formats, as people read about them.
+//! User-facing descriptions of the formats, and of the connectors whose options are typed in the plan (`ef_proto::connector`).
 
 use crate::connector::{About, Use};
 use Use::{LookedUp, Read, Written};
@@ -31,23 +31,17 @@ pub const TYPED: &[About] = &[
         listed::KAFKA_METADATA,
     ),
     about("mqtt", &[Read, Written], "Topics of an MQTT broker.", listed::MQTT, listed::MQTT_METADATA),
-    about(
-        "bridge",
-        &[Read, Written],
-        "Rows between a site and the place above it.",
-        listed::BRIDGE,
-        listed::BRIDGE_METADATA,
-    ),
+    about("bridge", &[Read, Written], "Rows between a site and its parent.", listed::BRIDGE, listed::BRIDGE_METADATA),
     about("redis", &[Written, LookedUp], "Strings, hashes, streams and channels of Redis.", listed::REDIS, &[]),
     about("http", &[Written, LookedUp], "A web service.", listed::HTTP, &[]),
-    about("datagen", &[Read], "Random or counted rows, to try things out.", listed::DATAGEN, &[]),
+    about("datagen", &[Read], "Random or sequential rows, for testing.", listed::DATAGEN, &[]),
     about("nexmark", &[Read], "The events of an auction, for benchmarks.", listed::NEXMARK, &[]),
     about("print", &[Written], "Rows on standard output, with the table's name.", listed::PRINT, &[]),
-    about("model-guard", &[Written], "Counts that judge the versions of a model.", listed::GUARD, &[]),
+    about("model-guard", &[Written], "Counts that evaluate the versions of a model.", listed::GUARD, &[]),
     about("blackhole", &[Written], "Nothing: rows are counted and dropped.", &[], &[]),
 ];
 
-/// Formats, the values of `'format'`. The names of their options stand without the format's.
+/// The formats, which are the values of `'format'`. Their option names are listed without the format's prefix.
 pub const FORMATS: &[About] = &[
     about("json", &[Read, Written, LookedUp], "An object for each row.", listed::JSON, &[]),
     about("csv", &[Read, Written], "Fields with a delimiter between them.", listed::CSV, &[]),

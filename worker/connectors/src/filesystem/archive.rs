@@ -14,8 +14,8 @@ impl FilesystemSource {
         let following = self.monitor.is_some();
         let input = &mut self.inputs[index];
         let read_to = input.read_to();
-        let lane = input.lane.as_mut().expect("only open partitions are read");
-        let reader = lane.reader.as_mut().expect("a reader catches up");
+        let partition = input.partition.as_mut().expect("only open partitions are read");
+        let reader = partition.reader.as_mut().expect("a reader catches up");
         let from = reader.offset;
         let filled = reader.fill()?;
         let behind = reader.catch_up();
@@ -26,7 +26,7 @@ impl FilesystemSource {
             Filled::End if following => {
                 input.chunks[0].end = read_to;
                 (input.seen, input.cut) = (reader.raw_bytes(), None);
-                lane.done = true;
+                partition.done = true;
                 Ok(false)
             }
             Filled::End => Err(reader.too_short()),
@@ -43,8 +43,8 @@ impl FilesystemSource {
                 Ok(true)
             }
             filled => {
-                lane.rests = *passed_over > LINE_BYTES as u64 || matches!(filled, Filled::Later);
-                Ok(!lane.rests)
+                partition.rests = *passed_over > LINE_BYTES as u64 || matches!(filled, Filled::Later);
+                Ok(!partition.rests)
             }
         }
     }
@@ -55,14 +55,14 @@ impl FilesystemSource {
         if self.monitor.is_some() {
             input.remember()?;
         }
-        let lane = input.lane.as_mut().expect("only open partitions are read");
-        let seen = lane.reader.take().map_or(0, |reader| reader.raw_bytes());
+        let partition = input.partition.as_mut().expect("only open partitions are read");
+        let seen = partition.reader.take().map_or(0, |reader| reader.raw_bytes());
         if self.monitor.is_some() {
             let now = (self.clock)();
             let before = input.cut.take().filter(|_| input.seen == seen);
             input.cut = before.or(Some(Cut { error, since: now, told: false }));
             input.seen = seen;
-            lane.quiet_since = Some(now);
+            partition.quiet_since = Some(now);
             return Ok(());
         }
         if self.options.keep_truncated != Some(true) {
@@ -73,7 +73,7 @@ impl FilesystemSource {
         tracing::warn!("table \"{}\": {error}; the rows before are kept", self.table);
         input.chunks.clear();
         input.handle = None;
-        lane.done = true;
+        partition.done = true;
         Ok(())
     }
 

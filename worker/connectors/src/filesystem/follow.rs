@@ -232,7 +232,7 @@ impl FilesystemSource {
         let size = input.file.size;
         let mut more = match input.file.regular {
             true => size > input.seen && (is_there || input.handle.is_some()),
-            false => is_there && input.chunks[0].end == OPEN_END && input.lane.is_none(),
+            false => is_there && input.chunks[0].end == OPEN_END && input.partition.is_none(),
         };
         if input.cut.is_some() {
             // A growing archive is decompressed from its start each time, so this waits until it has grown by an
@@ -244,12 +244,12 @@ impl FilesystemSource {
             input.chunks[0].end = OPEN_END;
         }
         let is_lost = !is_there && input.handle.is_none();
-        match &mut input.lane {
+        match &mut input.partition {
             None if more => self.open_lane(index),
             None => {}
-            Some(lane) if more => lane.quiet_since = None,
+            Some(partition) if more => partition.quiet_since = None,
             Some(_) if is_lost => self.close_lane(index),
-            Some(lane) if lane.quiet_since.is_some_and(|since| now - since >= monitor.interval_ms) => {
+            Some(partition) if partition.quiet_since.is_some_and(|since| now - since >= monitor.interval_ms) => {
                 self.close_lane(index)
             }
             Some(_) => {}
@@ -262,7 +262,7 @@ impl FilesystemSource {
         let mut gone = Vec::new();
         self.inputs.retain_mut(|input| {
             let is_gone = input.missing >= MISSES;
-            if input.lane.is_some() || !(is_gone || input.away) {
+            if input.partition.is_some() || !(is_gone || input.away) {
                 return true;
             }
             if now - input.grown_at < AWAY_MS && (input.away || has_name(input)) {
@@ -288,7 +288,7 @@ impl FilesystemSource {
             gone.sort_unstable();
             // Files that disappeared together, perhaps with their disk, are kept or forgotten together.
             let oldest = gone[GONE_MAX];
-            self.inputs.retain(|input| input.missing <= oldest || input.lane.is_some() || input.handle.is_some());
+            self.inputs.retain(|input| input.missing <= oldest || input.partition.is_some() || input.handle.is_some());
         }
     }
 

@@ -20,7 +20,7 @@ pub(super) struct Input {
     pub head: (u64, u32),
     /// The chunks that are left to read, in order. A followed file has one unbounded chunk.
     pub chunks: VecDeque<Chunk>,
-    pub lane: Option<Lane>,
+    pub partition: Option<Lane>,
     /// The open file. A followed file stays open while its partition is closed, so that rows appended before a rename
     /// or deletion can still be read.
     pub handle: Option<Arc<fs::File>>,
@@ -85,7 +85,7 @@ impl Input {
             file,
             head,
             chunks: chunks.into(),
-            lane: None,
+            partition: None,
             handle: None,
             used: 0,
             seen,
@@ -104,7 +104,7 @@ impl Input {
         }
     }
 
-    /// Applies the result of the scout's pre-scan of this file.
+    /// Applies the result of this file's pre-scan.
     pub fn expect(&mut self, found: scout::Found) {
         match found {
             scout::Found::Ordered => {}
@@ -113,7 +113,7 @@ impl Input {
         }
     }
 
-    /// The minimum event time of the remaining rows, if the scout has scanned the whole file.
+    /// The minimum event time of the remaining rows, if the whole file was pre-scanned.
     pub fn least_ahead(&self) -> Option<i64> {
         let at = self.chunks.front()?.at.unwrap_or(0);
         match self.least.partition_point(|(from, _)| *from <= at) {
@@ -129,7 +129,7 @@ impl Input {
 
     /// Bytes of the file that have been read.
     fn read_bytes(&self) -> u64 {
-        match (self.file.codec, self.chunks.front(), &self.lane) {
+        match (self.file.codec, self.chunks.front(), &self.partition) {
             (Codec::Plain, Some(chunk), _) => chunk.at.unwrap_or(0),
             (_, _, Some(Lane { reader: Some(reader), .. })) => self.seen.max(reader.raw_bytes()),
             _ => self.seen,
@@ -139,7 +139,7 @@ impl Input {
     /// Saves what identifies a followed file: the first and the last bytes that were read.
     pub fn remember(&mut self) -> Result<()> {
         let at = self.read_to();
-        if let Some(Lane { reader: Some(reader), .. }) = &self.lane
+        if let Some(Lane { reader: Some(reader), .. }) = &self.partition
             && reader.offset == at
             && self.tail.is_none_or(|tail| tail.from + tail.length != at)
         {
@@ -274,8 +274,8 @@ impl Input {
     /// Closes the file; its partition stays open.
     pub fn close(&mut self) {
         self.handle = None;
-        if let Some(lane) = &mut self.lane {
-            lane.reader = None;
+        if let Some(partition) = &mut self.partition {
+            partition.reader = None;
         }
     }
 

@@ -1,4 +1,4 @@
-//! The scout pre-scans files before they are read, to find out whether their rows are ordered by event time, and if
+//! Pre-scans files before they are read, to find out whether their rows are ordered by event time, and if
 //! not, where the old rows are.
 //!
 //! Sampling a few rows every half megabyte identifies an ordered file. Any other file is scanned completely, which
@@ -51,7 +51,7 @@ pub(super) struct Scout {
 }
 
 impl Scout {
-    /// Creates a scout; None if no file needs a pre-scan.
+    /// Creates a pre-scanner; None if no file needs a pre-scan.
     pub fn new(source: &FilesystemSource) -> Result<Option<Scout>> {
         let unknown = source.inputs.iter().any(|input| input.least_ahead().is_none() && input.file.regular);
         if !unknown || source.options.monitor_interval_ms.is_some() {
@@ -145,7 +145,7 @@ impl FilesystemSource {
 
     /// The next batch of the file that is being pre-scanned; None at its end.
     fn scouted(&mut self, file: usize) -> Result<Option<RecordBatch>> {
-        while self.inputs[file].lane.as_ref().is_some_and(|lane| !lane.done) {
+        while self.inputs[file].partition.as_ref().is_some_and(|partition| !partition.done) {
             self.polls += 1;
             self.read(file, &mut 0)?;
             if self.decoder.rows() > 0 {
@@ -158,7 +158,7 @@ impl FilesystemSource {
     /// The current chunk, positioned at the next row, and whether a line begins there. None if the chunks have no more rows.
     fn scouted_to(&self, file: usize) -> Option<(&Chunk, bool)> {
         let input = &self.inputs[file];
-        let reader = input.lane.as_ref()?.reader.as_ref()?;
+        let reader = input.partition.as_ref()?.reader.as_ref()?;
         Some((input.chunks.front().filter(|chunk| chunk.at.is_some())?, reader.behind_line()))
     }
 }

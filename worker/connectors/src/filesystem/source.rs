@@ -246,8 +246,8 @@ impl PartitionTimes for FilesystemSource {
         self.inputs.iter().all(|input| input.file.regular)
     }
 
-    fn least_ahead(&self, lane: usize) -> Option<i64> {
-        self.of_lane(lane).and_then(Input::least_ahead)
+    fn least_ahead(&self, partition: usize) -> Option<i64> {
+        self.of_lane(partition).and_then(Input::least_ahead)
     }
 
     fn save_watermarks(&mut self, watermarks: &[i64]) {
@@ -256,14 +256,14 @@ impl PartitionTimes for FilesystemSource {
         }
         for input in &mut self.inputs {
             // Until the task has opened a file's partition, the file keeps its restored watermark.
-            if let Some(watermark) = input.lane.as_ref().and_then(|lane| watermarks.get(lane.number)) {
+            if let Some(watermark) = input.partition.as_ref().and_then(|partition| watermarks.get(partition.number)) {
                 input.reached = Some(*watermark).filter(|watermark| *watermark > i64::MIN);
             }
         }
     }
 
-    fn restored_watermark(&self, lane: usize) -> Option<i64> {
-        self.of_lane(lane)?.reached
+    fn restored_watermark(&self, partition: usize) -> Option<i64> {
+        self.of_lane(partition)?.reached
     }
 }
 
@@ -304,9 +304,9 @@ impl Source for FilesystemSource {
             };
             let mut bytes = 0;
             let result = self.read(index, &mut bytes);
-            let lane = self.inputs[index].lane.as_mut().expect("only open partitions are read");
-            let number = lane.number;
-            if lane.done {
+            let partition = self.inputs[index].partition.as_mut().expect("only open partitions are read");
+            let number = partition.number;
+            if partition.done {
                 self.close_lane(index);
             }
             self.failed = result.err();

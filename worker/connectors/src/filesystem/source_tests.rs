@@ -105,13 +105,13 @@ pub(super) fn run(source: &mut FilesystemSource, batches: usize) -> (Vec<(usize,
                 panic!("files are not waited for")
             }
             Ok(Polled::Wait(_)) => return (rows, Ok(false)),
-            Ok(Polled::Opened(lane)) => {
-                watermarks.resize(watermarks.len().max(lane + 1), i64::MIN);
-                watermarks[lane] = i64::MIN;
+            Ok(Polled::Opened(partition)) => {
+                watermarks.resize(watermarks.len().max(partition + 1), i64::MIN);
+                watermarks[partition] = i64::MIN;
             }
-            Ok(Polled::Closed(lane)) => {
-                watermarks.resize(watermarks.len().max(lane + 1), i64::MIN);
-                watermarks[lane] = i64::MAX;
+            Ok(Polled::Closed(partition)) => {
+                watermarks.resize(watermarks.len().max(partition + 1), i64::MIN);
+                watermarks[partition] = i64::MAX;
             }
             Ok(Polled::Batch(batch)) => {
                 count += 1;
@@ -252,10 +252,13 @@ fn files_of_one_time_range_are_read_side_by_side() {
     assert!(end.unwrap());
     assert_eq!(rows.len(), 120_000);
     let mut reached = [0i64; 3];
-    for (lane, n) in rows {
-        reached[lane] = n;
+    for (partition, n) in rows {
+        reached[partition] = n;
         let behind = reached.iter().min().unwrap();
-        assert!(n - behind <= 2 * 3 * crate::frame::BATCH_ROWS as i64, "partition {lane} at {n} is ahead of {behind}");
+        assert!(
+            n - behind <= 2 * 3 * crate::frame::BATCH_ROWS as i64,
+            "partition {partition} at {n} is ahead of {behind}"
+        );
     }
 }
 
@@ -508,8 +511,8 @@ fn monitoring_reads_new_files_and_lines_and_closes_idle_partitions() {
         loop {
             match source.poll(&[]).unwrap() {
                 Polled::Wait(_) => return (rows, opened, closed),
-                Polled::Opened(lane) => opened.push(lane),
-                Polled::Closed(lane) => closed.push(lane),
+                Polled::Opened(partition) => opened.push(partition),
+                Polled::Closed(partition) => closed.push(partition),
                 Polled::Batch(b) => rows.extend(b.batch.column(0).as_primitive::<Int64Type>().values()),
                 other => panic!("a monitoring source never ends: {other:?}"),
             }

@@ -1,9 +1,9 @@
-//! Which encoding a text has, and how it becomes UTF-8.
+//! Detects the character encoding of text, and converts it to UTF-8.
 //!
-//! Only what the bytes make certain is detected: a byte order mark, the zeros of UTF-16, and signs like `°` that all
-//! Windows code pages have at the same place. Any other byte that is not UTF-8 becomes one that no text has, so that the
-//! field with it is refused and never misread. Every character of the result tells how many bytes it was: offsets in the
-//! text lead back to those of the file.
+//! Only what the bytes prove is detected: a byte order mark, the zeros of UTF-16, and symbols like `°` that have the
+//! same code in all Windows code pages. Any other byte that is not UTF-8 is converted to an invalid byte, so that its
+//! field is rejected and never misread. The original length of every converted character is known, so offsets in the
+//! text can be mapped back to the file.
 
 use crate::error::{Error, Result};
 use ef_proto::connector::Charset;
@@ -24,7 +24,7 @@ pub enum Coding {
     Carriage,
 }
 
-/// A byte that never occurs in UTF-8: stands for an unknown character.
+/// A byte that never occurs in UTF-8; it replaces an unknown character.
 const NONE: u8 = 0xff;
 
 /// Number of bytes that are checked to detect UTF-16 without a byte order mark.
@@ -114,7 +114,7 @@ pub fn detect_bytes(text: &[u8]) -> Coding {
         return Coding::Carriage;
     }
     let Err(error) = std::str::from_utf8(text) else { return Coding::Utf8 };
-    // The last character may be incomplete.
+    // The sample may end in the middle of a character.
     if error.error_len().is_none() {
         return Coding::Utf8;
     }
@@ -131,7 +131,7 @@ pub fn is_plain(payload: &[u8]) -> bool {
     }
 }
 
-/// The characters of 0x80 to 0x9f; unassigned ones are spaces here.
+/// The characters of Windows-1252 from 0x80 to 0x9f, with a space for each unassigned code.
 const WINDOWS_1252: [char; 32] = [
     '€', ' ', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', ' ', 'Ž', ' ', ' ', '‘', '’', '“', '”', '•', '–',
     '—', '˜', '™', 'š', '›', 'œ', ' ', 'ž', 'Ÿ',
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn encodings_are_told_by_their_marks_and_zeros_and_never_guessed() {
+    fn encodings_are_detected_by_marks_and_zeros_and_never_guessed() {
         let little = Coding::Utf16 { big_endian: false };
         let big = Coding::Utf16 { big_endian: true };
         let text = "Zeit;Druck\r\n1;5,4\r\n";

@@ -1,8 +1,8 @@
-//! Growing columns that can be taken back: what the decoders write and what becomes the arrays of a batch.
+//! Column builders with rollback: decoders append values to them, and they become the arrays of a batch.
 //!
-//! A column of a bad row is cut back with [`Column::truncate`], so that no half row is ever delivered. Validity bits are
-//! made only when the first NULL of a batch comes. Fields of ROWs are columns of their own; NULL rows are owed to them
-//! and paid in bulk.
+//! The values of a bad row are removed with [`Column::truncate`], so that no partial row is ever emitted. The validity
+//! bitmap is allocated only at the first NULL of a batch. The fields of a ROW are separate columns; NULL rows are
+//! counted and appended to them lazily, in bulk.
 
 use super::json::Keys;
 use super::spelling::Spelling;
@@ -17,7 +17,7 @@ use arrow_schema::{DataType as Arrow, Field as ArrowField, FieldRef, SchemaRef};
 use ef_proto::schema::{DataType, Field, Unit};
 use std::sync::Arc;
 
-/// Bits that are only allocated when they differ: most batches have no NULLs.
+/// A growable bitmap. A validity bitmap is only allocated at the first NULL: most batches have none.
 #[derive(Debug, Default)]
 pub(crate) struct Bits {
     bytes: Vec<u8>,
@@ -56,7 +56,7 @@ impl Bits {
     }
 }
 
-/// Values of variable length, one after another.
+/// Variable-length values, stored as offsets into one byte buffer.
 #[derive(Debug)]
 pub(crate) struct Var {
     pub offsets: Vec<i32>,
@@ -101,7 +101,7 @@ impl Var {
     }
 }
 
-/// The capacity for the batch after this one. It shrinks again after a burst.
+/// The capacity to reserve for the next batch. It shrinks again after a burst.
 fn next_capacity<T>(full: &Vec<T>) -> usize {
     full.capacity().min(2 * full.len())
 }
@@ -152,10 +152,10 @@ pub(crate) struct Column {
     pub name: String,
     pub ty: DataType,
     pub nullable: bool,
-    /// A missing field is an error.
+    /// Whether a missing field is an error.
     pub needed: bool,
     pub len: usize,
-    /// Empty until there is a NULL.
+    /// The validity bitmap; empty until the first NULL.
     validity: Bits,
     pub values: Values,
     pub spelling: Spelling,
@@ -212,7 +212,7 @@ impl Column {
         Ok(Column { name, ty, nullable, needed: !nullable, len: 0, validity: Bits::default(), values, spelling, arrow })
     }
 
-    /// The columns of a table whose texts have this spelling.
+    /// Creates the columns of a table whose values are written in this notation.
     pub fn spelled(fields: &[Field], spelling: Spelling) -> Result<Vec<Column>> {
         let spell = |field| {
             let mut column = Column::new(field)?;
@@ -298,7 +298,7 @@ impl Column {
             Values::Decimal { values: v, .. } => v.truncate(len),
             Values::String(v) | Values::Bytes(v) => v.truncate(len),
             Values::Row { fields, owed, .. } => {
-                // The fields have the rows before the owed ones, and perhaps parts of another one.
+                // The fields contain the rows before the deferred NULLs, and perhaps part of an unfinished row.
                 let paid = (self.len - *owed).min(len);
                 fields.iter_mut().for_each(|field| field.truncate(paid));
                 *owed = len - paid;
@@ -316,7 +316,7 @@ impl Column {
         self.len = len;
     }
 
-    /// The array of all appended values. The column is then empty, with room for a similar batch.
+    /// Returns the array of all appended values. The column is then empty, with capacity for a similar batch.
     pub fn finish(&mut self) -> Result<ArrayRef> {
         let len = std::mem::take(&mut self.len);
         let nulls = match self.validity.len {
@@ -387,14 +387,14 @@ impl Column {
     }
 }
 
-/// The batch of the columns' `rows` rows. The columns are then empty.
+/// Builds a batch from the columns' `rows` rows. The columns are then empty.
 pub(crate) fn take_batch(columns: &mut [Column], schema: &SchemaRef, rows: usize) -> Result<RecordBatch> {
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
     let columns = columns.iter_mut().map(Column::finish).collect::<Result<Vec<_>>>()?;
     RecordBatch::try_new_with_options(schema.clone(), columns, &options).internal(|| "decoded rows".into())
 }
 
-/// Gives the fields of a ROW the NULLs that they are owed, before the next value is appended to them.
+/// Appends the deferred NULLs to the fields of a ROW, before their next value is appended.
 #[inline(always)]
 pub(crate) fn pay_nulls(fields: &mut [Column], owed: &mut usize) {
     let nulls = std::mem::take(owed);

@@ -1,10 +1,10 @@
-//! Delimited text to columns.
+//! Decodes delimited text into columns.
 //!
-//! What a file is like (`layout`) is told once from its head; then its rows are split (`record`) and their values read like
-//! text in JSON strings. A record with another number of fields than the header, or the schema, is an error; by
-//! [`OnError::Null`] missing fields are NULL and those too many are passed over, as unreadable ones are. Whatever a plain
-//! file does not have is looked at only where a value or a row cannot be read as it is: `cell`, and `lines` that are no rows,
-//! among them the `headers` of more tables in the same file.
+//! A file's dialect (`layout`) is detected once from its head; then its rows are split (`record`), and their values are
+//! parsed like the contents of JSON strings. A record whose number of fields differs from the header or the schema is
+//! an error; with [`OnError::Null`], missing and unreadable fields are NULL and extra fields are skipped. Unusual input
+//! is examined only when a value or a row cannot be read directly: other notations (`cell`), and `lines` that are not
+//! rows, including the `headers` of further tables in the same file.
 
 mod cell;
 mod evidence;
@@ -43,28 +43,29 @@ pub struct CsvDecoder {
     rows: usize,
     bytes: usize,
     marks: Marks,
-    /// The layout of the present file, or the one of the options.
+    /// The layout of the current file, or the one given by the options.
     layout: Layout,
-    /// The layout no longer is that of the file's head; and it has changed since `changed_layout` was last called.
+    /// Whether the layout differs from that of the file's head. `is_new`: whether it has changed since `changed_layout`
+    /// was last called.
     is_later: bool,
     is_new: bool,
-    /// All records since the last call of `agrees` had the number of fields of the layout.
+    /// Whether all records since the last call of `agrees` had the layout's number of fields.
     agrees: bool,
-    /// All columns are texts, so a header could be read as a row.
+    /// Whether all columns are strings, so that a header could be mistaken for a row.
     reads_headers: bool,
-    /// Number of columns that are not texts; and whether the last record has no value for any of them.
+    /// Number of non-string columns. `is_blank`: whether the last record has no value for any of them.
     typed: usize,
     is_blank: bool,
     /// Possible first bytes of names in a header.
     initials: Box<[bool; 256]>,
     form: Option<Arc<Form>>,
-    /// The next record is the first of its file.
+    /// Whether the next record is the first of its file.
     first: bool,
-    /// There are blank lines or comments before the next record.
+    /// Whether blank lines or comments precede the next record.
     apart: bool,
-    /// Rows may be appended to the file at any time.
+    /// Whether rows may be appended to the file at any time.
     grows: bool,
-    /// The input is a message, whose rows must be in one batch.
+    /// Whether the input is a message, whose rows must all be in one batch.
     is_whole: bool,
     record: Record,
     /// Messages about skipped lines, one for each kind.
@@ -110,7 +111,7 @@ impl CsvDecoder {
     }
 
     /// Adds the record as the next row. Returns the number of fields that are NULL because they could not be read, and
-    /// what is wrong with the first. After an error the columns must be cut back.
+    /// the first such error. After an error the caller must truncate the columns.
     fn append(&mut self) -> std::result::Result<Option<(u64, Problem)>, Problem> {
         let lenient = self.options.on_error == OnError::Null;
         let mut nulled: Option<(u64, Problem)> = None;
@@ -161,7 +162,7 @@ impl CsvDecoder {
                 text = text.strip_prefix(b" ").unwrap_or(text);
             }
             let is_nested = matches!(column.values, Values::Array { .. } | Values::Row { .. });
-            // Texts are quoted to keep them as they are. Quotes and blanks around other values are ignored.
+            // Quotes keep a string from being read as NULL. Quotes and spaces around other values are ignored.
             let is_null = piece.null
                 || null_literal.is_some_and(|null| match is_text {
                     true => *padded && !piece.quoted && text == null,
@@ -211,7 +212,7 @@ impl CsvDecoder {
         Ok(nulled)
     }
 
-    /// Adds what the reason does not mention about the first line of a file.
+    /// Adds a hint about 'csv.header' to an error in the first line of a file, if that line looks like a header.
     #[cold]
     fn explain_first(&self, reason: String) -> String {
         let typed = self.fields.iter().zip(self.record.texts()).filter(|(field, _)| !is_text(&field.ty));
@@ -224,7 +225,7 @@ impl CsvDecoder {
         }
     }
 
-    /// Adds the record as a row, unless it is not a row.
+    /// Appends the record as a row, and rolls it back on an error.
     fn row(&mut self) -> std::result::Result<Option<(u64, Problem)>, Problem> {
         let rows = self.rows;
         let result = self.append();
@@ -241,10 +242,10 @@ impl CsvDecoder {
     }
 }
 
-/// A column, and what is wrong with its value.
+/// A field error: the column's name, if any, and the reason.
 type Problem = (Option<String>, String);
 
-/// A row may have more empty fields at its end than the header or the table.
+/// Returns an error if the record has the wrong number of fields. Extra empty fields at its end are allowed.
 #[cold]
 fn wrong_number(record: &Record, layout: &Layout) -> Option<Problem> {
     let (found, wanted) = (record.fields.len(), layout.fields);
@@ -291,7 +292,7 @@ impl Decoder for CsvDecoder {
         let first = std::mem::take(&mut self.first);
         // A title or header and the lines after it must be in one batch: they can only be recognised together.
         let mut heading_to = usize::MAX;
-        // Start of a record that is separated from the ones before it.
+        // The offset of the last record that follows blank lines or comments.
         let mut apart = if std::mem::take(&mut self.apart) { 0 } else { usize::MAX };
         // Files with quotes are not split, so that the end of the last input is the end of the file.
         let file_ends = last && (self.marks.quote.is_some() || self.marks.escape.is_some());
@@ -377,7 +378,7 @@ impl Decoder for CsvDecoder {
         std::mem::take(&mut self.is_new).then(|| self.layout.clone())
     }
 
-    /// A record, with or without a line end; or several, if there is a header.
+    /// Decodes a message: one record with or without a line end, or several if there is a header.
     fn decode_record(&mut self, payload: &[u8], nulled: &mut Nulled) -> std::result::Result<usize, Box<DecodeError>> {
         let rows = self.rows;
         let mut result = self.message(payload);

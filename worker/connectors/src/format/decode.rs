@@ -1,14 +1,14 @@
-//! What every decoder of rows promises to the connector that feeds it.
+//! The contract between row decoders and the connectors that feed them.
 //!
-//! The reader hands over whatever lies in its buffer; the decoder takes whole rows from the front, says how far it got
-//! (so that the reader knows byte offset and line number behind every row), and stops when the batch is full, when the
-//! input is used up, or behind a row that it could not decode. A bad row leaves nothing in the columns; whether the
-//! job stops for it is decided by the reader, from [`Decoder::on_error`]. Only where bad fields become NULL does the
-//! decoder itself go on behind them.
+//! The reader passes the contents of its buffer. The decoder consumes complete rows from the front, reports how far it
+//! got (so that the reader knows the byte offset and line number after every row), and stops when the batch is full,
+//! when the input is exhausted, or after a row that it could not decode. No part of a bad row remains in the columns; the
+//! reader decides from [`Decoder::on_error`] whether it fails the job. The decoder continues by itself only if bad
+//! fields become NULL.
 //!
-//! What a file is like is told from its head, once: [`Decoder::examine`] makes a [`Form`] of it, which the connector keeps
-//! with the file and gives back whenever it goes on reading there ([`Decoder::begin`]). So every part of a file is read
-//! alike, also behind a restore and by other subtasks. Messages have no form.
+//! A file's format is detected once from its head: [`Decoder::examine`] returns a [`Form`], which the connector stores
+//! with the file and passes to [`Decoder::begin`] whenever it resumes reading there. So every part of a file is read
+//! the same way, even after a restore and by other subtasks. Messages have no form.
 
 use super::charset::Coding;
 use super::csv::{CsvDecoder, Layout};
@@ -35,7 +35,7 @@ pub const RAW_BYTES: usize = 4096;
 /// Number of bytes at the beginning of a file that are used to detect its format.
 pub const HEAD_BYTES: usize = 64 << 10;
 
-/// `connector::formats` creates it.
+/// The internal error for creating an `avro-confluent` decoder or encoder without its registry, which `formats` provides.
 pub(super) const NO_REGISTRY: &str = "format 'avro-confluent' is opened with its registry";
 
 /// The result of [`Decoder::decode`].
@@ -43,7 +43,7 @@ pub(super) const NO_REGISTRY: &str = "format 'avro-confluent' is opened with its
 pub struct Decoded {
     /// Bytes of `input` that are processed: whole rows, including bad ones.
     pub consumed: usize,
-    /// Number of line ends among them.
+    /// Number of line ends in the consumed bytes.
     pub lines: u64,
     pub stop: Stop,
     pub nulled: Nulled,
@@ -53,7 +53,7 @@ pub struct Decoded {
 #[derive(Debug, Default)]
 pub struct Nulled {
     pub fields: u64,
-    /// The first such row.
+    /// The error of the first such field.
     pub first: Option<DecodeError>,
 }
 
@@ -79,16 +79,16 @@ pub enum Stop {
 /// Why a row could not be decoded, and its position in the input of the call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DecodeError {
-    /// The start of the row.
+    /// Offset of the row's start.
     pub offset: usize,
     /// Number of line ends before the row.
     pub line: u64,
-    /// A dotted path, with the indexes of arrays: `bid.tags[2]`.
+    /// The failed column as a dotted path with array indexes: `bid.tags[2]`.
     pub column: Option<String>,
     pub reason: String,
     /// The row, shortened to [`RAW_BYTES`].
     pub raw: String,
-    /// The whole file does not fit the schema, as its header shows: the job fails, whatever the policy for rows.
+    /// Whether the job must fail regardless of the policy for bad rows, as when a file's header does not fit the schema.
     pub fatal: bool,
 }
 
@@ -117,11 +117,11 @@ impl fmt::Display for DecodeError {
 /// The beginning of a file, after decompression.
 #[derive(Clone, Copy, Debug)]
 pub struct Head<'a> {
-    /// At most [`HEAD_BYTES`].
+    /// The first bytes of the file, at most [`HEAD_BYTES`].
     pub bytes: &'a [u8],
-    /// The file has no more bytes, so a row without a line end is complete.
+    /// Whether the file has no more bytes, so that a row without a line end is complete.
     pub whole: bool,
-    /// There will be no longer head: the decision must be made now.
+    /// Whether no longer head will be offered, so that the format must be decided now.
     pub last: bool,
 }
 
@@ -136,14 +136,14 @@ pub struct Form {
     pub(super) json: json::Form,
     /// The keys that lead to the rows of a JSON file, if its head shows them.
     pub(super) records: Vec<String>,
-    /// The decimal separator, as a number after the head has revealed it.
+    /// The decimal separator, once a number after the head has revealed it.
     pub(super) decimal: OnceLock<DecimalMark>,
-    /// What was detected, as messages for the user.
+    /// Messages for the user that describe the detected format.
     pub notes: Vec<String>,
 }
 
 impl Form {
-    /// Some bytes that further headers of the file also have. None: the file has no header.
+    /// A byte string to search for to find further headers in the file. None if the file has no header.
     pub fn header_mark(&self) -> Option<Vec<u8>> {
         self.csv.as_ref().and_then(Layout::header_mark)
     }
@@ -160,7 +160,7 @@ pub struct Resumed<'a> {
     pub offset: u64,
     /// The last result of [`Decoder::changed_layout`] before this position.
     pub layout: Option<&'a Layout>,
-    /// Rows may be appended at any time, and the present ones must not wait for them.
+    /// Whether rows may be appended at any time. The existing rows must then not wait for more input.
     pub grows: bool,
 }
 
@@ -171,7 +171,7 @@ pub trait Decoder: Send {
         Ok(Some(Form::default()))
     }
 
-    /// The next input belongs to a file with this form.
+    /// Announces that the next input belongs to a file with this form.
     fn begin(&mut self, _form: &Arc<Form>, _at: Resumed) {}
 
     /// Decodes rows from the beginning of `input`. `last`: the input is complete, and so is a row without a line end.

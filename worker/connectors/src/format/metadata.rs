@@ -4,7 +4,7 @@ use super::column::Values;
 
 pub(crate) use super::column::Column;
 
-/// In a STRING column, bytes that are not UTF-8 become replacement characters.
+/// Appends a string or bytes value. In a STRING column, bytes that are not UTF-8 become replacement characters.
 #[inline]
 pub fn text(column: &mut Column, value: Option<&[u8]>) {
     let Some(value) = value else { return column.nulls(1) };

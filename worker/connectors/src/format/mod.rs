@@ -26,8 +26,8 @@ pub(crate) use charset::document;
 pub use decode::{DecodeError, Decoded, Decoder, ErrorRows, Form, Head, Nulled, Resumed, Stop, decoder, registered};
 pub(crate) use scalar::expected;
 
-/// A column with the values of these texts; None: NULL. Err: the index of the first text that has no value of this
-/// type.
+/// Parses strings into a column; None is NULL. The inner error is the index of the first string that is not a valid
+/// value of the type.
 pub(crate) fn of_texts(field: &Field, texts: &[Option<&[u8]>]) -> Result<std::result::Result<ArrayRef, usize>> {
     let mut column = column::Column::new(field)?;
     for (at, text) in texts.iter().enumerate() {

@@ -1,9 +1,9 @@
-//! `protobuf`: a message straight into columns, driven by the fields that the plan's descriptor has for them.
+//! `protobuf`: decodes a message directly into columns, using the fields of the plan's descriptor.
 //!
-//! One pass over the wire notes where the last value of every field is (items of ARRAYs are appended at once), a second
-//! over the columns appends them: what comes twice, in any order, or not at all costs nothing extra. Fields without a
-//! column are passed over, groups too; a field whose wire type is another than its own is an error. Nothing is
-//! allocated by what a length says before as many bytes have been seen.
+//! One pass through the bytes records where the last value of every field is (items of ARRAYs are appended
+//! immediately); a second pass through the columns appends those values. So repeated, reordered and missing fields cost
+//! nothing extra. Fields without a column are skipped, including groups; a field with the wrong wire type is an error.
+//! No length prefix causes an allocation before that many bytes have been seen.
 
 use super::column::{Column, Values, pay_nulls};
 use super::records::{NulledFields, Parse, Record, Records, last_of_each, problem};
@@ -54,7 +54,7 @@ type Entry = (usize, usize, usize);
 
 #[derive(Default)]
 struct Scratch {
-    /// A field that was not set has its default.
+    /// Whether a field that is not set is read as its default instead of NULL.
     read_defaults: bool,
     slots: Vec<Slot>,
     entries: Vec<Entry>,
@@ -147,7 +147,7 @@ fn read(
             scratch.slots[base + index] = merge(kind, before, slot, wire.input, scratch)?;
         }
         Shape::Repeated { kind, .. } => {
-            let Values::Array { offsets, items } = &mut column.values else { return Err(problem("no ARRAY")) };
+            let Values::Array { offsets, items } = &mut column.values else { return Err(problem("not an ARRAY")) };
             let from = offsets[offsets.len() - 1] as usize;
             let width = wire::type_of(kind);
             // Numbers may be packed.
@@ -176,12 +176,12 @@ fn read(
     Ok(())
 }
 
-/// The value of a field that comes again: the parts of a message are joined, any other value replaces the one before.
+/// Combines two occurrences of a field: the parts of a message are concatenated, and any other value replaces the earlier one.
 #[inline(always)]
 fn merge(kind: &Kind, before: Slot, slot: Slot, input: &[u8], scratch: &mut Scratch) -> Parse<Slot> {
     Ok(match (kind, before, slot) {
         (Kind::Message(_) | Kind::Timestamp, Slot::Span(from, to), Slot::Span(start, end)) => {
-            // Checked by itself: otherwise the second part could complete a truncated first one.
+            // Validate each part separately: otherwise the second part could complete a truncated first one.
             Wire::within(input, from, to).whole()?;
             Wire::within(input, start, end).whole()?;
             scratch.merged.push([&input[from..to], &input[start..end]].concat());
@@ -230,7 +230,7 @@ fn write_field(
             slot => write(kind, column, slot, input, scratch),
         },
         Shape::Repeated { .. } => {
-            let Values::Array { offsets, items } = &mut column.values else { return Err(problem("no ARRAY")) };
+            let Values::Array { offsets, items } = &mut column.values else { return Err(problem("not an ARRAY")) };
             let none = items.len == offsets[offsets.len() - 1] as usize;
             if none && !read_defaults && column.nullable {
                 column.nulls(1);
@@ -245,7 +245,7 @@ fn write_field(
                 column.nulls(1);
                 return Ok(());
             }
-            let Values::Map { offsets, keys, values } = &mut column.values else { return Err(problem("no MAP")) };
+            let Values::Map { offsets, keys, values } = &mut column.values else { return Err(problem("not a MAP")) };
             map((key, value), keys, values, input, entries, scratch)?;
             offsets.push(keys.len as i32);
             column.valid();
@@ -262,7 +262,7 @@ fn missing(column: &mut Column) -> Parse<()> {
     Ok(())
 }
 
-/// The last of several equal keys wins.
+/// Appends the entries of a MAP. The last of several equal keys wins.
 fn map(
     (key, value): (&Kind, &Kind),
     keys: &mut Column,
@@ -358,7 +358,7 @@ fn write_number(kind: &Kind, column: &mut Column, number: u64) -> Parse<()> {
                 let number = number as i32;
                 match names.binary_search_by_key(&number, |(number, _)| *number) {
                     Ok(at) => text.bytes.extend_from_slice(names[at].1.as_bytes()),
-                    // An enum value of a newer schema.
+                    // An unknown enum value, from a newer schema, is read as its number.
                     Err(_) => text.bytes.extend_from_slice(itoa::Buffer::new().format(number).as_bytes()),
                 }
                 text.end();
@@ -423,7 +423,7 @@ fn write_default(kind: &Kind, column: &mut Column, default: &Unset, scratch: &mu
     }
 }
 
-/// The same number for equal values.
+/// Normalizes a map key's wire value, so that equal keys have the same number.
 const fn normal(kind: &Kind, number: u64) -> u64 {
     match kind {
         Kind::Bool => (number != 0) as u64,
@@ -469,7 +469,7 @@ fn timestamp(bytes: &[u8], unit: Unit) -> Parse<i64> {
             (number, wire_type) => wire.skip(number, wire_type)?,
         }
     }
-    let shown = || problem(format!("{seconds} s and {nanos} ns are no timestamp"));
+    let shown = || problem(format!("{seconds} s and {nanos} ns are not a valid timestamp"));
     let nanos = u32::try_from(nanos).ok().filter(|nanos| *nanos < 1_000_000_000).ok_or_else(shown)?;
     civil::ticks(seconds, nanos, unit).ok_or_else(shown)
 }

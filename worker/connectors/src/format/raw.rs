@@ -1,8 +1,9 @@
-//! `raw`: the payload is the value of the only column. Text is UTF-8. BOOLEAN and numbers are binary, with their width in
-//! either byte order, or text (`'raw.encoding'`). An empty payload is NULL where it is no value.
+//! `raw`: the payload is the value of the only column. Strings are UTF-8. BOOLEAN and numbers are either binary, with
+//! their fixed width in either byte order, or text (`'raw.encoding'`). An empty payload is NULL for types that have no
+//! empty value.
 //!
-//! Digits that are read as a binary number give a wrong one (`1234` is 825373492), and nothing fails. The decoder warns of
-//! the first such payload, unless the table asks for binary numbers.
+//! Digits that are read as a binary number silently give a wrong value (`1234` is 825373492). The decoder warns about
+//! the first such payload, unless the table explicitly selects binary numbers.
 
 use super::column::{Column, Values};
 use super::records::{NulledFields, Parse, Record, Records, problem};
@@ -11,14 +12,14 @@ use crate::error::{Error, Result};
 use ef_proto::connector;
 use ef_proto::schema::Schema;
 
-/// Number of bytes of a payload that a message shows.
+/// Number of payload bytes shown in an error or warning.
 const SHOWN_BYTES: usize = 40;
 
 pub(crate) struct Raw {
     big_endian: bool,
     text: bool,
-    /// A warning about payloads of digits is still possible: there was none yet, and the table does not ask for binary
-    /// numbers.
+    /// Whether to warn about a payload of digits: no warning was logged yet, and the table does not explicitly select
+    /// binary numbers.
     suspects_text: bool,
 }
 
@@ -63,7 +64,7 @@ impl Raw {
                 self.binary(column, payload)?;
                 if self.suspects_text {
                     let warning = misread(column, payload);
-                    // Some short binary numbers look like digits by chance, so only the first payload decides.
+                    // Some short binary numbers happen to look like digits, so for those only the first payload is checked.
                     self.suspects_text = warning.is_none() && payload.len() > 2;
                     warning.into_iter().for_each(|warning| tracing::warn!("{warning}"));
                 }
@@ -125,7 +126,7 @@ fn is_plain(text: &[u8]) -> bool {
     std::str::from_utf8(text).is_ok_and(|text| !text.contains(char::is_control))
 }
 
-/// The payload for a message: as text, or as hexadecimal digits.
+/// Formats the payload for an error or warning: as text, or as hexadecimal digits.
 fn shown(payload: &[u8]) -> String {
     let front = &payload[..payload.len().min(SHOWN_BYTES)];
     let more = if front.len() < payload.len() { "…" } else { "" };
@@ -138,7 +139,7 @@ fn shown(payload: &[u8]) -> String {
     }
 }
 
-/// What the user can do about text where a binary number is expected.
+/// A hint for the user if the payload is text where a binary number is expected.
 fn hint(payload: &[u8]) -> &'static str {
     match looks_written_out(payload) {
         true => "; 'raw.encoding' = 'text' reads numbers that are written out",
@@ -153,7 +154,7 @@ fn looks_written_out(payload: &[u8]) -> bool {
         && scalar::float::<f64>(payload).is_some()
 }
 
-/// A warning, if the last value is that of digits that were read as binary.
+/// Returns a warning if the last value came from digits that were read as a binary number.
 fn misread(column: &Column, payload: &[u8]) -> Option<String> {
     let read = match &column.values {
         _ if !looks_written_out(payload) => return None,
@@ -167,8 +168,9 @@ fn misread(column: &Column, payload: &[u8]) -> Option<String> {
         _ => return None,
     };
     Some(format!(
-        "column \"{}\": the payload {} looks like text and is read as the binary value {read}, because format 'raw' is binary \
-         here; 'raw.encoding' = 'text' reads it as it is written, 'raw.encoding' = 'binary' says that all is well",
+        "column \"{}\": the payload {} looks like text and is read as the binary value {read}, because \
+         format 'raw' is binary here; 'raw.encoding' = 'text' reads it as it is written, 'raw.encoding' = \
+         'binary' turns this warning off",
         column.name,
         shown(payload)
     ))

@@ -1,4 +1,4 @@
-//! Decodes one record after another: what the formats of messages share.
+//! The shared decoder of message formats, which decodes one record at a time.
 //!
 //! A [`Record`] appends the rows of one payload to the columns. If it fails, everything that it has appended is
 //! removed here, so that no incomplete row remains. Formats whose records are lines can also read files.
@@ -21,7 +21,7 @@ use std::hash::Hash;
 pub(crate) struct Problem {
     pub field: String,
     pub reason: String,
-    /// The row is not the cause: the job fails, whatever the policy for bad rows.
+    /// Whether the row is not the cause, so that the job fails regardless of the policy for bad rows.
     pub fatal: bool,
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn problem(reason: impl Into<String>) -> Box<Problem> {
 }
 
 impl Problem {
-    /// The same fault in a row that has the value in its field `name`.
+    /// Prepends the enclosing field `name` to the error's path.
     #[cold]
     pub fn within(mut self: Box<Self>, name: &str) -> Box<Self> {
         let dot = if self.field.is_empty() || self.field.starts_with('[') { "" } else { "." };
@@ -46,7 +46,7 @@ impl Problem {
         self.within(&format!("[{index}]"))
     }
 
-    /// The error of the row `payload`, which begins at this offset and line.
+    /// Converts this into the error of the row `payload`, which begins at this offset and line.
     pub fn of_row(self, offset: usize, line: u64, payload: &[u8]) -> DecodeError {
         let column = (!self.field.is_empty()).then_some(self.field);
         DecodeError { fatal: self.fatal, ..DecodeError::new(offset, line, column, self.reason, payload) }
@@ -75,7 +75,7 @@ pub(crate) fn last_of_each<E: Copy, K: Eq + Hash>(entries: &[E], key: impl Fn(&E
 }
 
 pub(crate) trait Record: Send {
-    /// Err: why the format cannot be used for files of lines.
+    /// Whether the format can be used for files of lines; the error explains why not.
     const LINES: std::result::Result<(), &'static str>;
 
     /// Appends the rows of `payload` to the columns, which have `rows` values each. Returns the number of new rows.
@@ -88,7 +88,7 @@ pub(crate) trait Record: Send {
     ) -> Parse<usize>;
 }
 
-/// The decoder for a [`Record`].
+/// A decoder that parses each payload with a [`Record`].
 pub(crate) struct Records<R> {
     record: R,
     schema: SchemaRef,

@@ -8,15 +8,15 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
 use ef_proto::schema::DataType;
 
-/// What a column accepts, for messages: `expected a timestamp, found …`.
+/// Describes the values that a column accepts, for errors such as `expected a timestamp, found …`.
 pub(crate) fn expected(ty: &DataType) -> &'static str {
     match ty {
         DataType::Null => "null",
         DataType::Boolean => "true or false",
-        DataType::Int8 => "a whole number from -128 to 127",
-        DataType::Int16 => "a whole number from -32768 to 32767",
-        DataType::Int32 => "a whole number from -2147483648 to 2147483647",
-        DataType::Int64 => "a whole number of at most 64 bits",
+        DataType::Int8 => "an integer from -128 to 127",
+        DataType::Int16 => "an integer from -32768 to 32767",
+        DataType::Int32 => "an integer from -2147483648 to 2147483647",
+        DataType::Int64 => "an integer of at most 64 bits",
         DataType::Float32 | DataType::Float64 => "a number",
         DataType::Decimal { .. } => "a decimal number that fits the column",
         DataType::String => "a string",
@@ -97,7 +97,7 @@ struct Parts {
     /// The digits without leading zeros.
     mantissa: u128,
     exponent: i64,
-    /// A digit other than zero was dropped after the 38th place.
+    /// Whether a non-zero digit was dropped after the 38th.
     inexact: bool,
 }
 
@@ -143,7 +143,7 @@ fn far_power(text: &str) -> Option<i64> {
     all.then_some(if text.starts_with('-') { i64::MIN / 4 } else { i64::MAX / 4 })
 }
 
-/// An integer. `1.0` and `1e3` are accepted, `1.5` is not.
+/// Parses an integer. `1.0` and `1e3` are accepted, `1.5` is not.
 pub(crate) fn integer(text: &[u8]) -> Option<i64> {
     i64::try_from(decimal_parts(parts(text)?, 0, true)?).ok()
 }
@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_numbers_are_exact_or_refused() {
+    fn integers_are_exact_or_refused() {
         for (text, value) in [
             ("0", Some(0)),
             ("-9223372036854775808", Some(i64::MIN)),

@@ -3,8 +3,8 @@
 //!
 //! Numbers count seconds, milliseconds, microseconds or nanoseconds since 1970. Without an option the size of a number
 //! determines the unit: for present times the units differ by factors of 1000. A number with two possible units is
-//! refused with the name of the option, and so is a date whose day and month could be exchanged. Databases behind
-//! Debezium have older and later times than devices, and more often need a schema or an option.
+//! refused with the name of the option, and so is a date whose day and month could be exchanged. Databases read through
+//! Debezium have earlier and later times than devices, and more often need a schema or an option.
 
 use super::scalar;
 use crate::time::civil::{self, SECONDS_PER_DAY};
@@ -22,7 +22,7 @@ const YEAR_2100: i128 = 4_102_444_800;
 const YEAR_9999: i128 = 253_370_764_800;
 const YEAR_10000: i128 = 253_402_300_800;
 
-/// Micro- and nanoseconds up to the year 2100 that cannot be a larger unit.
+/// The ranges of micro- and nanoseconds up to the year 2100 that cannot be mistaken for a larger unit.
 const MICROS: Range<i128> = YEAR_10000 * 1_000..YEAR_2100 * 1_000_000;
 const NANOS: Range<i128> = YEAR_10000 * 1_000_000..YEAR_2100 * 1_000_000_000;
 
@@ -32,7 +32,7 @@ const HOURS: Range<i128> = 1_970_010_100..2_099_123_124;
 /// Days since 1900, as spreadsheets write dates of the years 1954 to 2119.
 const SHEET_DAYS: Range<i128> = 20_000..80_000;
 
-/// Why a text is not accepted as a time.
+/// Why a string is not accepted as a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Doubt {
     /// An unknown notation.
@@ -60,14 +60,14 @@ pub(crate) enum Logical {
     Days,
     /// Numbers are instants, even if the column is a date.
     Instant,
-    /// Texts are the base64 of an integer with this number of decimals.
+    /// Strings are the base64 of an unscaled integer with this scale.
     Decimal(i16),
-    /// Objects have the base64 of an integer, and its number of decimals.
+    /// Objects contain the base64 of an unscaled integer, and its scale.
     VariableDecimal,
 }
 
-/// How the times of a column are written. By default numbers are milliseconds, and there are no options that a message
-/// could name: for METADATA and fields in Redis.
+/// How the times and decimals of a column are written. The default, for METADATA and fields in Redis, reads numbers as
+/// milliseconds and has no options that an error could name.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Spelling {
     /// The prefix of the options' names.
@@ -189,7 +189,7 @@ impl Spelling {
         }
     }
 
-    /// Units since midnight.
+    /// Converts a number of units since midnight to milliseconds.
     fn time_of_number(&self, number: i64) -> Result<i32, Doubt> {
         let day = civil::MILLIS_PER_DAY;
         let unit = match self.unit {
@@ -258,7 +258,7 @@ impl Spelling {
         }
     }
 
-    /// What a column accepts, for the message about a refused `text`. Names an option that would help.
+    /// Describes the values that a column accepts, for the error about a rejected `text`. Names an option that would help.
     #[cold]
     #[inline(never)]
     pub fn expected(&self, ty: &DataType, text: &[u8]) -> Cow<'static, str> {
@@ -270,28 +270,31 @@ impl Spelling {
                  'decimal.handling.mode' = 'string')"
                     .into()
             }
-            (Some(Doubt::Unit), _) if self.debezium => "a number whose unit is told by the message's schema \
-                 ('debezium-json.schema-include' = 'true') or by 'debezium-json.epoch-unit' = 'ms', 'us' or 'ns': \
-                 it follows from Debezium's 'time.precision.mode'"
-                .into(),
+            (Some(Doubt::Unit), _) if self.debezium => {
+                "a number whose unit is given by the message's schema ('debezium-json.schema-include' = 'true') \
+             or by 'debezium-json.epoch-unit' = 'ms', 'us' or 'ns': it follows from Debezium's \
+             'time.precision.mode'"
+                    .into()
+            }
             (Some(Doubt::Order), None) => format!(
-                "a date whose day and month are told apart by '{format}.date-order' = 'day-first' or 'month-first'"
+                "a date whose order of day and month is set by '{format}.date-order' = 'day-first' or \
+                 'month-first'"
             )
             .into(),
             (Some(Doubt::Order), Some(order)) => {
                 let first = if order == DateOrder::DayFirst { "day" } else { "month" };
-                format!("a date with its {first} first, as '{format}.date-order' says").into()
+                format!("a date with its {first} first, as '{format}.date-order' specifies").into()
             }
             (Some(Doubt::Unit), _) => {
                 let or = other_than_number(text.trim_ascii());
-                format!("a number whose unit is told by '{format}.epoch-unit' = 's', 'ms', 'us' or 'ns'{or}").into()
+                format!("a number whose unit is set by '{format}.epoch-unit' = 's', 'ms', 'us' or 'ns'{or}").into()
             }
             _ => scalar::expected(ty).into(),
         }
     }
 }
 
-/// The more probable meaning of a refused number, for its message.
+/// A hint for the error about a rejected number that is more likely a date.
 fn other_than_number(text: &[u8]) -> &'static str {
     let day = scalar::decimal(text, 38, 9).is_some_and(|scaled| SHEET_DAYS.contains(&(scaled / 1_000_000_000)));
     if day {

@@ -1,4 +1,4 @@
-//! Text in any encoding for decoders that read UTF-8: the only place that converts the characters of files and
+//! Adapts text in any encoding to decoders that read UTF-8. Only this module converts the characters of files and
 //! messages.
 //!
 //! The encoding is detected once per file or message. UTF-8 is passed on unchanged. Other text is converted into a
@@ -17,7 +17,7 @@ pub(super) struct Transcoded<D> {
     charset: Charset,
     /// The name of the option for the encoding, if there is one.
     option: Option<&'static str>,
-    /// The encoding of the present file.
+    /// The encoding of the current file.
     coding: Coding,
     /// Bytes before the file's first row, and the line ends among them.
     preamble: u64,
@@ -42,7 +42,7 @@ impl<D: Decoder> Transcoded<D> {
         })
     }
 
-    /// After the preamble, or in another encoding.
+    /// The slow path of `decode`: skips the preamble, and transcodes text that is not UTF-8.
     #[cold]
     fn decode_other(&mut self, input: &[u8], last: bool) -> Decoded {
         let skip = self.preamble as usize;
@@ -103,7 +103,7 @@ impl<D: Decoder> Transcoded<D> {
     #[cold]
     fn explain(&self, error: &mut DecodeError) {
         if let Some(option) = self.option.filter(|_| error.reason.contains("UTF-8")) {
-            error.reason.push_str(&format!("; '{option}' says what else the text is, like 'windows-1252'"));
+            error.reason.push_str(&format!("; set '{option}' if the text has another encoding, like 'windows-1252'"));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Integers with seven bits per byte, the lowest first: protobuf's varints, Avro's longs, the lengths of MQTT.
 
-/// The first number, and its length. None: it is incomplete, or has more than 64 bits.
+/// Reads the first varint and returns it with its length. None if it is incomplete, or has more than 64 bits.
 #[inline]
 pub(crate) fn read(input: &[u8]) -> Option<(u64, usize)> {
     let mut value = 0;
@@ -21,7 +21,7 @@ pub(crate) fn write(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Decodes a number whose lowest bit is the sign, so that small negative numbers are short.
+/// Zigzag-encodes a number: the lowest bit is the sign, so that small negative numbers are short.
 pub(crate) const fn zigzag(value: i64) -> u64 {
     (value << 1 ^ value >> 63) as u64
 }

@@ -1,9 +1,9 @@
-//! A Confluent schema registry over HTTP. Asked rarely, so it blocks; what does not answer is asked again a few times,
-//! and what it answered that it does not have is remembered for a while.
+//! A client of a Confluent schema registry over HTTP. Requests are rare, so it blocks. Failed requests are retried a
+//! few times, and unknown ids are cached for a while.
 //!
-//! Instances of a registry learn of a new schema one after the other, and its first messages may be quicker. So an id that
-//! it does not have is asked for again, for a few seconds, before the message is blamed. Not for every id: behind bytes
-//! that are no id the task would wait for ever, so after a wait in vain there is none for a minute.
+//! The instances of a registry learn of a new schema one after the other, and its first messages may arrive sooner. So
+//! an unknown id is retried for a few seconds before the message counts as bad. Retrying every id would block the task
+//! forever on corrupt messages, so after an unsuccessful wait there is no other for a minute.
 
 use crate::Place;
 use crate::error::{Code, Error, Result};
@@ -72,7 +72,7 @@ impl Http {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|e| in_table(Code::Internal, e.to_string()))?;
         let mut http = Http {
-            // The runtime only runs during a request, so idle connections cannot be kept.
+            // The Tokio runtime only runs during a request, so idle connections cannot be kept.
             client: http::client(guard, 0, TIMEOUT, TIMEOUT, table)?,
             runtime,
             chance: chance(place),
@@ -182,7 +182,7 @@ impl SchemaRegistry for Http {
         match status {
             status if http::body_of(status) == http::Body::Whole => {}
             StatusCode::NOT_FOUND => return Err(self.refuse(id, now, "there is none".into())),
-            // Some registries answer like this for an unknown id.
+            // Some registries return these statuses for an unknown id.
             StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => {
                 let what = format!("it answers {status}: {}", message(&body));
                 return Err(self.refuse(id, now, what));
@@ -190,7 +190,7 @@ impl SchemaRegistry for Http {
             other => return Err(RegistryError::Unavailable(format!("it answers {other}: {}", message(&body)))),
         }
         let answer: Value = serde_json::from_slice(&body)
-            .map_err(|e| RegistryError::Unavailable(format!("its answer is no JSON: {e}")))?;
+            .map_err(|e| RegistryError::Unavailable(format!("its answer is not JSON: {e}")))?;
         let kind = answer.get("schemaType").and_then(Value::as_str).unwrap_or("AVRO");
         if kind != "AVRO" {
             return Err(self.refuse(id, now, format!("it is a schema of {kind}, expected AVRO")));

@@ -1,4 +1,4 @@
-//! Generated events: proportions, references, times; the same after a restart and for any split.
+//! Tests of generated events: proportions, references and times, and the same events after a restart and at any parallelism.
 
 use super::*;
 use crate::Polled;

@@ -1,4 +1,4 @@
-//! The lists of options are those that the parsers ask for.
+//! Checks that the listed options are exactly those that the parsers read.
 
 use super::{FORMATS, TYPED};
 use crate::connector::{About, Use};
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 type Pairs<'a> = &'a [(&'a str, &'a str)];
 
-/// A table that is parsed: its connector, what a query does with it, and its options.
+/// A sample table to parse: its connector, how a query uses it, and its options.
 type Sample = (&'static str, Use, Pairs<'static>);
 
 const BROKER: (&str, &str) = ("properties.bootstrap.servers", "broker:9092");
@@ -58,12 +58,12 @@ const SAMPLES: &[Sample] = &[
     ("blackhole", Use::Written, &[]),
 ];
 
-/// Options that a connector takes and that mean nothing to it: those of the other connector that is looked up, and the key of a
-/// table whose key is its PRIMARY KEY.
+/// Options that a connector accepts but ignores: those of the other lookup connector, and the key of a table whose key
+/// is its PRIMARY KEY.
 const FOREIGN: &[(&str, &[&str])] =
     &[("redis", &["method"]), ("http", &["ttl", "stream.maxlen"]), ("upsert-kafka", &["key.fields"])];
 
-/// What the parsers say of the table, and the options that they have asked for. `columns` are all of its columns, and its key.
+/// Parses a table, and returns the result and the options that the parsers read. `columns` are all its columns, and also its key.
 fn parsed(connector: &str, used: Use, pairs: Pairs, columns: Vec<Field>) -> (Result<(), OptionError>, Options) {
     let own = ("connector", connector);
     let map = pairs.iter().chain([&own]).map(|(key, value)| (key.to_string(), value.to_string())).collect();
@@ -81,11 +81,11 @@ fn parsed(connector: &str, used: Use, pairs: Pairs, columns: Vec<Field>) -> (Res
     (result, options)
 }
 
-/// Columns for the samples of a connector: a table for each.
+/// The column lists with which to parse a connector's samples, one per table.
 fn columns(connector: &str) -> Vec<Vec<Field>> {
     let one = |name: &str, ty| vec![Field::new(name, ty, true)];
     match connector {
-        // Its options are those of the column's type.
+        // The options of `datagen` depend on the column's type.
         "datagen" => {
             vec![one("X", DataType::Int32), one("X", DataType::String), one("X", DataType::Timestamp(Unit::Milli))]
         }
@@ -98,7 +98,7 @@ fn names(options: &[&Opt]) -> BTreeSet<String> {
     options.iter().map(|option| option.name.to_owned()).collect()
 }
 
-/// The option that stands for `key` in a list: `headers.X-Plant` is `headers.NAME` there.
+/// The name under which `key` is listed: `headers.X-Plant` is listed as `headers.NAME`.
 fn listed_as(about: &About, key: &str) -> String {
     let own = about.options.iter().find(|option| option.name == key);
     let prefixed =
@@ -187,7 +187,7 @@ fn each_format_lists_the_options_that_its_parser_asks_for() {
             let (result, options) = parsed("kafka", *way, &pairs, vec![Field::new("X", DataType::String, true)]);
             result.unwrap_or_else(|error| panic!("{} {way:?}: {error}", about.name));
             let own = options.asked().filter_map(|key| key.strip_prefix(about.name)?.strip_prefix('.'));
-            // The planner puts it in the place of the file.
+            // The planner adds `descriptor` in place of the descriptor file, so it is not listed.
             asked.extend(own.filter(|key| *key != "descriptor").map(str::to_owned));
         }
         assert_eq!(names(about.options), asked, "{}", about.name);

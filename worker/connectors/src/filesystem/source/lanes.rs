@@ -26,34 +26,36 @@ impl FilesystemSource {
             self.lanes - 1
         });
         self.events.push_back(Polled::Opened(number));
-        self.inputs[index].lane = Some(Lane { number, reader: None, quiet_since: None, rests: false, done: false });
+        self.inputs[index].partition =
+            Some(Lane { number, reader: None, quiet_since: None, rests: false, done: false });
     }
 
-    pub(super) fn of_lane(&self, lane: usize) -> Option<&Input> {
-        self.inputs.iter().find(|input| input.lane.as_ref().is_some_and(|open| open.number == lane))
+    pub(super) fn of_lane(&self, partition: usize) -> Option<&Input> {
+        self.inputs.iter().find(|input| input.partition.as_ref().is_some_and(|open| open.number == partition))
     }
 
     pub(in crate::filesystem) fn close_lane(&mut self, index: usize) {
-        if let Some(lane) = self.inputs[index].lane.take() {
-            self.closed_lanes.insert(lane.number);
-            self.events.push_back(Polled::Closed(lane.number));
+        if let Some(partition) = self.inputs[index].partition.take() {
+            self.closed_lanes.insert(partition.number);
+            self.events.push_back(Polled::Closed(partition.number));
         }
     }
 
     /// The input whose partition has the lowest watermark; ties go to the lowest partition number.
     pub(super) fn furthest_behind(&self, watermarks: &[i64]) -> Option<usize> {
-        let lanes = self.inputs.iter().enumerate().filter_map(|(index, input)| Some((index, input.lane.as_ref()?)));
-        lanes
-            .filter(|(_, lane)| lane.quiet_since.is_none() && !lane.rests)
-            .min_by_key(|(_, lane)| (watermarks.get(lane.number).copied().unwrap_or(i64::MIN), lane.number))
+        let open = self.inputs.iter().enumerate().filter_map(|(index, input)| Some((index, input.partition.as_ref()?)));
+        open.filter(|(_, partition)| partition.quiet_since.is_none() && !partition.rests)
+            .min_by_key(|(_, partition)| {
+                (watermarks.get(partition.number).copied().unwrap_or(i64::MIN), partition.number)
+            })
             .map(|(index, _)| index)
     }
 
     /// Makes skipped partitions readable again. Returns whether there were any.
     pub(super) fn end_rests(&mut self) -> bool {
         let mut any = false;
-        for lane in self.inputs.iter_mut().filter_map(|input| input.lane.as_mut()) {
-            any |= std::mem::take(&mut lane.rests);
+        for partition in self.inputs.iter_mut().filter_map(|input| input.partition.as_mut()) {
+            any |= std::mem::take(&mut partition.rests);
         }
         any
     }
@@ -64,7 +66,8 @@ impl FilesystemSource {
         let packed = self.inputs[index].file.codec != Codec::Plain;
         if packed {
             let readers = self.inputs.iter().filter(|input| {
-                input.file.codec != Codec::Plain && input.lane.as_ref().is_some_and(|lane| lane.reader.is_some())
+                input.file.codec != Codec::Plain
+                    && input.partition.as_ref().is_some_and(|partition| partition.reader.is_some())
             });
             if readers.count() >= PACKED_MAX {
                 return Err(Error::invalid(format!(
@@ -91,14 +94,16 @@ impl FilesystemSource {
         let buffer = self.scouting.unwrap_or(BUFFER_BYTES);
         let samples = self.takes_samples();
         let input = &mut self.inputs[index];
-        if let (Some(lane), Some(handle), Some(chunk)) = (&mut input.lane, &input.handle, input.chunks.front_mut()) {
+        if let (Some(partition), Some(handle), Some(chunk)) =
+            (&mut input.partition, &input.handle, input.chunks.front_mut())
+        {
             input.seeks = chunk.at.is_none() && chunk.start > 0 && !samples;
             let reader = Reader::open(&input.file, handle.clone(), chunk, buffer)?;
             if chunk.at == Some(0) {
                 // Detect the dialect again at offset 0, since the file may have been truncated and rewritten.
                 (input.form, chunk.layout) = (None, None);
             }
-            lane.reader = Some(reader);
+            partition.reader = Some(reader);
             input.used = 0;
         }
         Ok(true)
@@ -108,7 +113,7 @@ impl FilesystemSource {
     /// also count. A file that no longer has a name stays open, because it could not be reopened.
     fn close_oldest(&mut self) {
         let closable = |input: &&mut Input| {
-            let cheap = input.file.codec == Codec::Plain || input.lane.is_none();
+            let cheap = input.file.codec == Codec::Plain || input.partition.is_none();
             input.handle.is_some() && input.file.regular && cheap && input.missing == 0
         };
         if self.inputs.iter_mut().filter(closable).count() < PLAIN_MAX {

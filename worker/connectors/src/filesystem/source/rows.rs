@@ -21,28 +21,28 @@ impl FilesystemSource {
         let mut passed_over = 0;
         loop {
             let input = &mut self.inputs[index];
-            let lane = input.lane.as_mut().expect("only open partitions are read");
+            let partition = input.partition.as_mut().expect("only open partitions are read");
             if input.chunks.is_empty() {
-                lane.done = true;
+                partition.done = true;
                 return Ok(());
             }
-            if lane.reader.is_none() {
+            if partition.reader.is_none() {
                 if !self.open_reader(index)? {
-                    let lane = self.inputs[index].lane.as_mut().expect("as above");
-                    lane.done = true;
+                    let partition = self.inputs[index].partition.as_mut().expect("as above");
+                    partition.done = true;
                     return Ok(());
                 }
                 continue;
             }
-            if lane.reader.as_mut().is_some_and(Reader::catch_up) {
+            if partition.reader.as_mut().is_some_and(Reader::catch_up) {
                 if !self.catch_up(index, &mut passed_over)? {
                     break;
                 }
                 continue;
             }
             let grows = following && input.grows();
-            let lane = input.lane.as_mut().expect("only open partitions are read");
-            let reader = lane.reader.as_mut().expect("opened above");
+            let partition = input.partition.as_mut().expect("only open partitions are read");
+            let reader = partition.reader.as_mut().expect("opened above");
             let mut goes_on = std::mem::replace(&mut input.used, self.polls) == self.polls;
             if input.form.is_none() {
                 let handle = input.handle.as_ref().expect("open as long as its reader is");
@@ -80,7 +80,7 @@ impl FilesystemSource {
                 }
                 passed_over += reader.offset - from;
                 if passed_over > LINE_BYTES as u64 {
-                    lane.rests = true;
+                    partition.rests = true;
                     break;
                 }
             } else if input.form.is_some() {
@@ -127,7 +127,7 @@ impl FilesystemSource {
                     chunk.end = reader.offset;
                     input.seen = reader.raw_bytes();
                     input.cut = None;
-                    lane.done = true;
+                    partition.done = true;
                     break;
                 }
                 let done = input.chunks.pop_front();
@@ -144,7 +144,7 @@ impl FilesystemSource {
                     }
                     _ => {
                         *bytes += reader.take_bytes();
-                        lane.reader = None;
+                        partition.reader = None;
                         if input.chunks.is_empty() {
                             input.handle = None;
                         }
@@ -157,12 +157,12 @@ impl FilesystemSource {
                 // A growing file has no more rows for now. The last row of any other file ends with the file.
                 Filled::End if grows => {
                     input.seen = reader.offset + reader.window().0.len() as u64;
-                    lane.quiet_since = Some((self.clock)());
+                    partition.quiet_since = Some((self.clock)());
                     break;
                 }
                 Filled::End => {}
                 Filled::Later => {
-                    lane.rests = true;
+                    partition.rests = true;
                     break;
                 }
                 Filled::Cut(error) => {
@@ -174,7 +174,7 @@ impl FilesystemSource {
             }
         }
         let input = &mut self.inputs[index];
-        if let Some(reader) = input.lane.as_mut().and_then(|lane| lane.reader.as_mut()) {
+        if let Some(reader) = input.partition.as_mut().and_then(|partition| partition.reader.as_mut()) {
             *bytes += reader.take_bytes();
         }
         if following { input.remember() } else { Ok(()) }

@@ -11,24 +11,24 @@ use ef_proto::schema::{DataType, Field, Unit};
 pub enum Node {
     Null,
     Boolean,
-    /// int or long into a column of whole numbers.
+    /// An int or long, read into an integer column.
     Whole,
-    /// int or long into FLOAT or DOUBLE.
+    /// An int or long, read into a FLOAT or DOUBLE column.
     WholeToFloat,
     Float,
     Double,
-    /// string or bytes into STRING.
+    /// A string or bytes, read into a STRING column.
     Text,
     Bytes,
     Fixed(usize),
-    /// A fixed of 16 bytes, into STRING.
+    /// A 16-byte fixed with the logical type `uuid`, read into a STRING column.
     Uuid,
-    /// The names of an enum, into STRING.
+    /// An enum with these symbols, read into a STRING column.
     Enum(Vec<String>),
     Date,
-    /// Milliseconds, divided by this number.
+    /// A time of day, which is divided by this number to get milliseconds.
     Time(i64),
-    /// A time, multiplied and divided by these numbers.
+    /// A timestamp, which is multiplied and divided by these numbers to get the column's unit.
     Ticks(i64, i64),
     /// A decimal: bytes, or a fixed of this length. The unscaled value is multiplied by this number.
     Decimal(Option<usize>, i128),
@@ -41,7 +41,7 @@ pub enum Node {
 pub struct Record {
     /// The fields in the writer's order: name, and how their values are read.
     pub steps: Vec<(String, Step)>,
-    /// Columns without a field.
+    /// Indexes of the columns that have no field in the writer's schema.
     pub missing: Vec<usize>,
 }
 
@@ -149,5 +149,5 @@ fn ticks(from: Unit, to: Unit) -> Node {
 fn rescale(from: u32, to: i8) -> Result<i128, String> {
     let up = u32::try_from(to).ok().and_then(|to| to.checked_sub(from));
     let factor = up.and_then(|up| 10i128.checked_pow(up));
-    factor.ok_or_else(|| format!("a decimal with {from} digits behind its point does not fit one with {to}"))
+    factor.ok_or_else(|| format!("a decimal with {from} digits after its point does not fit one with {to}"))
 }

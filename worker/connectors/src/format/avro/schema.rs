@@ -52,13 +52,13 @@ pub enum Logical {
         precision: u32,
         scale: u32,
     },
-    /// A fixed of 16 bytes.
+    /// A UUID stored as a 16-byte fixed.
     Uuid,
 }
 
 impl Schema {
     pub fn parse(text: &str) -> Result<Schema, String> {
-        let json: Value = serde_json::from_str(text).map_err(|e| format!("the schema is no JSON: {e}"))?;
+        let json: Value = serde_json::from_str(text).map_err(|e| format!("the schema is not JSON: {e}"))?;
         let mut parser = Parser { named: Vec::new(), names: HashMap::new() };
         let root = parser.parse(&json, "", 0)?;
         Ok(Schema { root, named: parser.named })
@@ -114,7 +114,7 @@ impl Parser {
                 }
             }
             Value::Object(object) => self.object(object, namespace, depth),
-            other => Err(format!("{other} is no schema")),
+            other => Err(format!("{other} is not a schema")),
         }
     }
 
@@ -168,7 +168,7 @@ impl Parser {
             return Err(format!("the schema has more than {NAMED_MAX} types"));
         }
         let at = self.named.len();
-        // Registered before its fields are read, because they may refer to it.
+        // Register the type before its fields are parsed, because they may refer to it.
         self.named.push(Named::Record(Vec::new()));
         if self.names.insert(full.clone(), at).is_some() {
             return Err(format!("the schema defines '{full}' twice"));
@@ -207,7 +207,7 @@ fn full_name(name: &str, namespace: &str) -> String {
     if name.contains('.') || namespace.is_empty() { name.to_owned() } else { format!("{namespace}.{name}") }
 }
 
-/// An unknown logical type is ignored, and so is one that the type does not allow.
+/// Parses the `logicalType`. An unknown one is ignored, and so is one that the type does not allow.
 fn logical(object: &Map<String, Value>) -> Logical {
     let number = |key: &str| object.get(key).and_then(Value::as_u64).and_then(|number| u32::try_from(number).ok());
     match object.get("logicalType").and_then(Value::as_str) {

@@ -1,4 +1,5 @@
-//! Datums against arrow-avro's: its own, ours read by it, writers' schemas resolved, cut and flipped.
+//! Tests Avro against arrow-avro as the oracle: each reads the other's datums. Also covers schema resolution, and
+//! truncated and corrupted input.
 
 use super::wire::{write_bytes, write_long};
 use super::{RegistryError, SchemaRegistry, schema};
@@ -81,7 +82,7 @@ fn text(rng: &mut SmallRng) -> String {
     (0..length).map(|_| ['a', 'é', '\0', '"', '😀', 'z'][rng.random_range(0..6)]).collect()
 }
 
-/// A value as JSON, of which columns are made.
+/// A random value as JSON, from which the test builds columns.
 fn random(rng: &mut SmallRng, ty: &DataType, nullable: bool) -> Value {
     if nullable && rng.random_range(0..4) == 0 {
         return Value::Null;
@@ -116,7 +117,7 @@ fn random(rng: &mut SmallRng, ty: &DataType, nullable: bool) -> Value {
 }
 
 fn batch(schema: &Schema, rows: impl Iterator<Item = Value>) -> RecordBatch {
-    // Random times, also of 1969, which milliseconds are only when it is said.
+    // The random times include 1969, which is only read as milliseconds if the unit is set.
     let spelling = connector::Spelling { epoch_unit: Some(EpochUnit::Millis), ..Default::default() };
     let json = Format::Json(Json { spelling, ..Json::default() });
     let mut decoder = decoder(&json, schema).unwrap();
@@ -132,7 +133,7 @@ fn random_batch(schema: &Schema, seeds: std::ops::Range<u64>) -> RecordBatch {
     batch(schema, seeds.map(|seed| random(&mut SmallRng::seed_from_u64(seed), &row, false)))
 }
 
-/// Rows as messages.
+/// Encodes each row as a datum.
 fn datums(schema: &Schema, batch: &RecordBatch) -> Vec<Vec<u8>> {
     let (mut out, mut ends) = (Vec::new(), Vec::new());
     encoder(&Format::Avro(OPTIONS), schema, false).unwrap().encode_rows(batch, &mut out, &mut ends).unwrap();
@@ -206,7 +207,7 @@ fn the_derived_schema_is_flinks() {
     assert!(schema::derive(&schema, false).contains("local-timestamp-millis"));
 }
 
-/// A registry in memory, which counts what it is asked.
+/// An in-memory schema registry that counts its requests.
 struct Memory {
     schemas: HashMap<u32, String>,
     asked: std::sync::Arc<std::sync::atomic::AtomicU32>,
@@ -273,7 +274,7 @@ fn a_writers_schema_is_resolved_by_the_names_of_its_fields() {
         if left {
             tree(out, "leaf", false, 0);
         }
-        // As a block that tells its bytes, which nobody checks.
+        // Write a block with a negative count and a byte size, which the decoder does not check.
         if all > 0 {
             write_long(out, -(all as i64));
             write_long(out, 99);
@@ -289,7 +290,7 @@ fn a_writers_schema_is_resolved_by_the_names_of_its_fields() {
         write_long(&mut out, -7);
         write_long(&mut out, 1);
         out.extend([1, 2]);
-        // One entry, `k`, a long.
+        // A map with one entry: the key `k` and a long.
         write_long(&mut out, 1);
         write_bytes(&mut out, b"k");
         write_long(&mut out, 1);
@@ -327,7 +328,7 @@ fn a_uuid_of_sixteen_bytes_is_text_or_bytes() {
     assert_eq!(read(decoder.as_mut(), &framed(1, &[uuid, uuid].concat())), Ok(1));
     let found = shown(&decoder.take().unwrap(), &schema);
     assert_eq!(found, [json!({"a": "f81d4fae-7dec-11d0-a765-00a0c91e6bf6", "b": "+B1Prn3sEdCnZQCgyR5r9g=="})]);
-    // Of another size the logical type means nothing.
+    // On a fixed of any other size, the logical type is ignored.
     let (mut decoder, _) = of_registry(&schema, &[(1, &writer.replace("16", "15"))]);
     let error = read(decoder.as_mut(), &framed(1, &[0; 30])).unwrap_err();
     assert!(error.to_string().contains("a fixed cannot be in a column of STRING"), "{error}");
@@ -363,13 +364,13 @@ fn messages_that_do_not_resolve_say_which_schema_of_which_registry() {
             "schema 2 of registry http://registry:8081: column `must` is NOT NULL, and the writer's schema has no such field",
         ),
         (framed(3, &[0]), "schema 3 of registry http://registry:8081: the schema is of a string, expected a record"),
-        (framed(4, &[0]), "schema 4 of registry http://registry:8081: the schema is no JSON"),
+        (framed(4, &[0]), "schema 4 of registry http://registry:8081: the schema is not JSON"),
         (framed(5, &[0]), "schema 5 of registry http://registry:8081: field 'id': the schema has no type 'x'"),
         (framed(8, &[0]), "schema 8 of registry http://registry:8081: there is none"),
         (framed(6, &[2, 4, b'a']), "column \"must\": cut off: 2 bytes are announced and 1 are left"),
-        (framed(6, &[2, 2, b'a', 0]), "1 bytes are left behind the record"),
+        (framed(6, &[2, 2, b'a', 0]), "1 bytes are left after the record"),
         (framed(6, &[2, 1]), "column \"must\": a length of -1"),
-        (framed(6, &[0xff, 0xff, 0xff, 0xff, 0x7f, 0]), "column \"id\": -17179869184 is no int"),
+        (framed(6, &[0xff, 0xff, 0xff, 0xff, 0x7f, 0]), "column \"id\": -17179869184 is not an int"),
         (vec![], "empty, expected a byte 0 and the id of a schema"),
         (vec![0, 0, 0], "cut off in the id of its schema"),
         (b"{\"id\":1}".to_vec(), "it begins with a byte 123, expected 0 and the id of a schema"),
@@ -422,7 +423,7 @@ fn equal_keys_of_a_map_leave_the_last_value() {
 }
 
 #[test]
-fn items_that_take_no_bytes_are_not_believed_by_the_billion() {
+fn huge_counts_of_zero_byte_items_are_refused() {
     let writer = r#"{"type":"record","name":"r","fields":[{"name":"n","type":{"type":"array","items":"null"}},{"name":"m","type":{"type":"array","items":"null"}}]}"#;
     let schema = Schema::new(vec![field("n", array(DataType::Int64))]);
     let (mut decoder, _) = of_registry(&schema, &[(1, writer)]);
@@ -465,9 +466,9 @@ proptest! {
         prop_assert_eq!(rows.last().unwrap(), &shown(&batch, &schema)[0]);
     }
 
-    /// Of a writer's schema that holds itself, too.
+    /// Covers a recursive writer's schema too.
     #[test]
-    fn damaged_datums_of_a_writer_are_passed_over_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn damaged_datums_are_skipped_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let schema = Schema::new(vec![field("either", DataType::String), field("price", DataType::Decimal { precision: 10, scale: 3 })]);
         let (mut decoder, _) = of_registry(&schema, &[(1, WRITER)]);
         let found = read(decoder.as_mut(), &framed(1, &bytes));

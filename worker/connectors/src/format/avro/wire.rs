@@ -54,7 +54,7 @@ impl<'a> Wire<'a> {
     #[inline(always)]
     pub fn int(&mut self) -> Parse<i32> {
         let value = self.long()?;
-        i32::try_from(value).map_err(|_| problem(format!("{value} is no int")))
+        i32::try_from(value).map_err(|_| problem(format!("{value} is not an int")))
     }
 
     #[inline(always)]
@@ -91,7 +91,7 @@ impl<'a> Wire<'a> {
     pub fn block(&mut self) -> Parse<usize> {
         let count = self.long()?;
         if count < 0 {
-            // The size of the block, which is only needed to skip it.
+            // Ignore the block's size in bytes, which is only needed to skip it.
             self.long()?;
         }
         match usize::try_from(count.unsigned_abs()) {
@@ -133,8 +133,7 @@ impl<'a> Wire<'a> {
             Type::Named(at) => match &schema.named[*at] {
                 Named::Record(fields) => {
                     let left = self.skips_left.checked_sub(1);
-                    self.skips_left =
-                        left.ok_or_else(|| problem(format!("more than {SKIPS_MAX} records to pass over")))?;
+                    self.skips_left = left.ok_or_else(|| problem(format!("more than {SKIPS_MAX} records to skip")))?;
                     fields.iter().try_for_each(|(_, ty)| self.skip(schema, ty, depth + 1))
                 }
                 Named::Enum(symbols) => self.branch(symbols.len()).map(drop),

@@ -39,8 +39,7 @@ pub(super) fn other_cell(column: &mut Column, text: &[u8], decimal: Option<Decim
         match number::respelled(word, decimal) {
             Respelled::Plain(text) if scalar::append(column, &text) => return Cell::Read,
             Respelled::Ambiguous => {
-                let hint =
-                    "whether its mark begins a fraction or parts thousands, 'csv.decimal-separator' says: '.' or ','";
+                let hint = "its separator may mark a fraction or thousands: set 'csv.decimal-separator' to '.' or ','";
                 return Cell::Bad(Some(hint.into()));
             }
             Respelled::No if matches!(number::respelled(word, None), Respelled::Plain(_)) => {

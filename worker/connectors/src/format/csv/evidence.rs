@@ -1,4 +1,4 @@
-//! What the values of a file reveal about all of them: the decimal separator, and the order of day and month.
+//! Infers a file's decimal separator, and its order of day and month, from its values.
 
 use super::layout::{Examination, Layout, is_number};
 use super::number;
@@ -54,7 +54,7 @@ impl Examination<'_> {
         }
     }
 
-    /// Passes the values of all columns of these types to `look`, until it has found enough.
+    /// Passes the values of all columns of these types to `look`, until it returns false.
     fn values(
         &self,
         text: &[u8],

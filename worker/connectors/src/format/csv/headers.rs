@@ -107,7 +107,7 @@ impl CsvDecoder {
     fn layout_below(&self, header: &Record, text: &[u8], places: Vec<usize>, delimiter: u8) -> Layout {
         let mut layout = match delimiter == self.marks.delimiter {
             true => self.layout.clone(),
-            // The header comes from another program: its notation of numbers and dates may be different.
+            // The header comes from another tool, whose notation of numbers and dates may differ.
             false => Layout { delimiter, ..Layout::of_options(&self.options, self.fields.len()) },
         };
         layout.header = without_line_end(text).to_vec();
@@ -143,15 +143,15 @@ impl CsvDecoder {
         Some(false)
     }
 
-    /// Whether a record is not just a row with a bad field: it has only one text, another number of fields, or the
-    /// first line of another format.
+    /// Whether the record looks like a title rather than a row with a bad field: it has only one non-empty field,
+    /// another number of fields, or the first line of another format.
     fn resembles_title(&self) -> bool {
         let first = self.record.texts().next().unwrap_or_default();
         let is_marked = first.starts_with(b"#") || first == b"TOA5";
         is_marked || self.record.filled() == 1 || self.record.fields.len() != self.layout.fields
     }
 
-    /// Whether a record has a time for a column of times; if the table has none, any value that is not a text.
+    /// Whether the record has a valid value in a date or time column; if the table has none, in any non-string column.
     fn has_value(&self, record: &Record) -> bool {
         let times = self.fields.iter().any(|field| is_time(&field.ty));
         (0..self.fields.len()).any(|column| {
@@ -161,7 +161,7 @@ impl CsvDecoder {
         })
     }
 
-    /// Whether all columns below a header are texts: then another header could be read as a row.
+    /// Whether the file has a header and all columns are strings, so that another header could be mistaken for a row.
     pub(super) fn reads_headers(&self) -> bool {
         let any_word = |field: &Field| match &field.ty {
             DataType::Array(item) => is_text(item),
@@ -173,10 +173,10 @@ impl CsvDecoder {
     /// Possible first bytes of names in a header.
     pub(super) fn initials(&self) -> Box<[bool; 256]> {
         let mut initials = Box::new([false; 256]);
-        // A byte order mark, if files were joined.
+        // Allow a byte order mark, as in concatenated files.
         initials[0xef] = true;
         for name in self.fields.iter().map(|field| field.name.clone()).chain(self.header_names()) {
-            // Punctuation before the name is ignored: `_time` is `#time`.
+            // Punctuation before a name is ignored: `_time` matches `#time`.
             initials[name.bytes().next().unwrap_or(b'#') as usize] = true;
             let letter = name.chars().find(|c| c.is_alphanumeric());
             for first in letter.into_iter().flat_map(|c| c.to_lowercase().chain(c.to_uppercase())) {

@@ -18,23 +18,23 @@ use ef_proto::connector::{Csv, DateOrder, DecimalMark};
 use ef_proto::schema::{DataType, Field};
 use serde::{Deserialize, Serialize};
 
-/// Stands for a column that is missing in the header.
+/// The field index of a column that is missing from the header.
 pub(super) const ABSENT: usize = usize::MAX;
 
-/// How the rows of a file are made from its lines. Checkpoints contain the layout of later tables in a file.
+/// The dialect and column mapping of a CSV file. Checkpoints store the layout of later tables in a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
     pub delimiter: u8,
     /// Number of fields in a row; `least`: without unnamed ones at the end of the header.
     pub fields: usize,
     pub least: usize,
-    /// The field of each column. None: all columns in their order.
+    /// The field index of each column. None: the fields are the columns, in order.
     pub places: Option<Vec<usize>>,
     pub decimal: Option<DecimalMark>,
-    /// The numbers in the head have different decimal separators: each must be unambiguous by itself.
+    /// Whether the numbers in the head have different decimal separators. Each must then be unambiguous by itself.
     pub mixed: bool,
     pub order: Option<DateOrder>,
-    /// A blank after each delimiter is not part of a text.
+    /// Whether each delimiter is followed by a space that is not part of the value.
     pub padded: bool,
     /// The header as in the file; empty if there is none.
     pub header: Vec<u8>,
@@ -43,7 +43,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// The options as a text, for messages.
+    /// The layout that the options specify, before anything is detected.
     pub fn of_options(options: &Csv, columns: usize) -> Layout {
         Layout {
             delimiter: options.delimiter,
@@ -59,12 +59,12 @@ impl Layout {
         }
     }
 
-    /// The field of a column.
+    /// The field index of a column.
     pub fn place(&self, column: usize) -> usize {
         self.places.as_ref().map_or(column, |places| places[column])
     }
 
-    /// The longest run of plain letters in a column's name, to search for further headers of the same program.
+    /// The longest alphanumeric run in a column's name, used to search for further headers written by the same tool.
     pub fn header_mark(&self) -> Option<Vec<u8>> {
         let names = self.header.split(|b| *b == self.delimiter).enumerate();
         let own = names.filter(|(field, _)| self.places.as_ref().is_none_or(|places| places.contains(field)));
@@ -73,7 +73,7 @@ impl Layout {
     }
 }
 
-/// The layout, and the length of everything before the first row.
+/// The detected layout, and the length of everything before the first row.
 #[derive(Debug)]
 pub struct Examined {
     pub layout: Layout,
@@ -90,15 +90,15 @@ const TITLES: usize = 50;
 /// Largest number of lines in a header: the names, and up to three that describe the values.
 pub(super) const HEADING: u8 = 4;
 
-pub(super) const UNITS_NOTE: &str = "left out what stands below the header: units, or kinds of values";
+pub(super) const UNITS_NOTE: &str = "left out the lines below the header: units, or kinds of values";
 
 /// Largest number of lines above a header that could be rows as well.
 const TITLE_ROWS: usize = 3;
 
-/// A delimiter must occur in the first bytes to be considered.
+/// A delimiter is considered only if it occurs within this many bytes from the start.
 const SAMPLE_BYTES: usize = 4096;
 
-/// Number of lines that must have the same number of fields.
+/// Number of lines that must have the same number of fields to confirm a delimiter.
 const AGREEING: usize = 10;
 
 pub(super) struct Examination<'a> {
@@ -116,12 +116,12 @@ struct Line {
     padded: bool,
 }
 
-/// The appearance of a field's text.
+/// The apparent type of a field's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Empty,
     Number,
-    /// A time, or another text that begins with a digit.
+    /// A time, or another value that begins with a digit.
     Digits,
     Word,
 }
@@ -142,7 +142,7 @@ impl Line {
     }
 }
 
-/// The text of a name. In an unknown code page only Latin letters are read.
+/// Decodes a name in a header. Bytes that are not UTF-8 are read as Latin-1.
 pub(super) fn name(text: &[u8]) -> String {
     match std::str::from_utf8(text) {
         Ok(text) => text.trim().to_owned(),
@@ -216,8 +216,8 @@ impl Examination<'_> {
         }
         let looks = self.options.header || reading.find_header;
         let named = samples.iter().filter(|_| looks).filter_map(|sample| Some((sample, self.named(sample)?)));
-        // The first in the file; of those in the same line the first, unless the lines have another delimiter in common:
-        // `Temp, °C;Flow`.
+        // Choose the header that comes first in the file. If several delimiters match in that line, prefer the first,
+        // unless another one splits the following lines consistently: `Temp, °C;Flow`.
         let mut named: Vec<_> = named.collect();
         let begins = |(sample, header): &(&Sample, Header)| sample.lines[header.line].start;
         let first = named.iter().map(begins).min();
@@ -254,7 +254,7 @@ impl Examination<'_> {
             layout.padded = rows.len() > 1 && rows.iter().all(|line| line.padded);
             if !self.options.header {
                 notes.push(
-                    "the first line names the columns and is no row ('csv.header' = 'false' makes it one)".into(),
+                    "the first line names the columns and is not a row ('csv.header' = 'false' makes it one)".into(),
                 );
             }
             if at > 0 {
@@ -334,8 +334,8 @@ impl Examination<'_> {
         Sample { delimiter, lines }
     }
 
-    /// The header that names all columns. If all columns are texts, any line could be a row: then it must be the first
-    /// line, unless the option says that there is a header.
+    /// Finds the header that names all columns. If all columns are strings, any line could be a row, so the header must
+    /// be the first line unless `'csv.header'` is set.
     fn named(&self, sample: &Sample) -> Option<Header> {
         let names = self.names();
         let mut rows = Vec::new();
@@ -361,8 +361,9 @@ impl Examination<'_> {
         None
     }
 
-    /// Whether lines above a header that could be rows are none: `Alarm limits;2,0;8,0`. Without the option, one that looks
-    /// like a row below the header is one: the file begins without a header, and with the table's order of columns.
+    /// Whether the lines above a header that could be rows are titles, such as `Alarm limits;2,0;8,0`. Without
+    /// `'csv.header'`, a line that looks like the rows below the header is a row: the file then begins without a
+    /// header, with the columns in the table's order.
     fn are_titles(&self, above: &[&Line], below: &[Line], places: &[usize]) -> bool {
         let below: Vec<Vec<Kind>> = below.iter().take(AGREEING).map(Line::kinds).collect();
         let is_alike = |line: &&&Line| {
@@ -373,8 +374,8 @@ impl Examination<'_> {
         above.iter().filter(is_alike).count() <= if self.options.header { TITLE_ROWS } else { 0 }
     }
 
-    /// A header with other names than the table's: as many as there are columns, and none of them a value. If it names
-    /// some of the columns, they must be at their positions, and be fewer than the others.
+    /// Finds a header whose names differ from the table's: it has as many fields as there are columns, and none is a
+    /// value. Any names that do match must be at their columns' positions, and be the minority.
     fn positional<'a>(&self, samples: &'a [Sample], last: bool) -> Option<(&'a Sample, Header)> {
         let wanted = self.fields.len();
         let names = self.names();
@@ -396,7 +397,8 @@ impl Examination<'_> {
         })
     }
 
-    /// Without a header: the delimiter that splits the lines into rows. If several do, the first one.
+    /// For a file without a header, chooses the delimiter that splits the lines into rows. If that is ambiguous, the
+    /// default is used.
     fn fitting<'a>(&self, samples: &'a [Sample]) -> &'a Sample {
         let fits = |sample: &&Sample| {
             let lines = &sample.lines[..sample.lines.len().min(AGREEING)];
@@ -419,7 +421,7 @@ impl Examination<'_> {
         sample.lines.iter().any(|line| self.is_row(line))
     }
 
-    /// Whether its fields are values of the columns in their order.
+    /// Whether the line's fields are valid values of the columns, in order.
     fn is_row(&self, line: &Line) -> bool {
         let values = || self.fields.iter().zip(&line.texts).filter(|(field, _)| !is_text(&field.ty));
         let empty =
@@ -438,7 +440,7 @@ impl Examination<'_> {
             && names::places(&self.names(), &texts).all().is_none()
     }
 
-    /// The error for a missing header, with the line that comes nearest to one.
+    /// The error for a missing header, showing the line that matches best.
     fn no_header(&self, text: &[u8], start: usize, samples: &[Sample], whole: bool) -> Box<DecodeError> {
         let names = self.names();
         let mut best = (0, &samples[0], &samples[0].lines[0]);
@@ -473,7 +475,7 @@ impl Examination<'_> {
     }
 }
 
-/// The line `sep=;` of a spreadsheet: the delimiter, and the length of the line.
+/// Parses a spreadsheet's `sep=;` line into the delimiter and the line's length.
 fn separator(text: &[u8]) -> Option<(u8, usize)> {
     let end = memchr::memchr(b'\n', &text[..text.len().min(16)])? + 1;
     let line = without_line_end(&text[..end]).trim_ascii_end();
@@ -482,7 +484,7 @@ fn separator(text: &[u8]) -> Option<(u8, usize)> {
     match value {
         _ if !key.eq_ignore_ascii_case(b"sep=") => None,
         [delimiter] => Some((*delimiter, end)),
-        // A tab is no more than the end of the line.
+        // The delimiter is a tab, which was trimmed with the line end.
         [] => Some((b'\t', end)),
         _ => None,
     }
@@ -507,7 +509,7 @@ pub(super) fn reads(field: &Field, text: &[u8]) -> bool {
     append().unwrap_or(false)
 }
 
-/// Whether a text is a complete time that lacks only an option: the order of day and month, or the unit of a number.
+/// Whether the value is a complete time that lacks only an option: the order of day and month, or the unit of a number.
 fn is_open_time(ty: &DataType, text: &[u8]) -> bool {
     let text = text.trim_ascii();
     let number = text.iter().all(|b| b.is_ascii_digit() || *b == b'.');

@@ -16,7 +16,7 @@ pub(super) enum Left {
     Footer,
 }
 
-/// The kind of a record.
+/// Whether a record is a row, is skipped, or cannot be classified yet.
 pub(super) enum Line {
     Row,
     /// A record that is skipped.
@@ -25,20 +25,20 @@ pub(super) enum Line {
     Open,
 }
 
-/// What follows a record in its file.
+/// The context of a record in its file: the input after it, and what precedes it.
 #[derive(Clone, Copy)]
 pub(super) struct Behind<'a> {
     pub input: &'a [u8],
-    /// The input has no further bytes.
+    /// Whether no bytes follow `input`.
     pub last: bool,
-    /// The file ends there.
+    /// Whether the file ends with `input`.
     pub file_ends: bool,
-    /// There are blank lines or comments before the record.
+    /// Whether blank lines or comments precede the record.
     pub apart: bool,
 }
 
 impl CsvDecoder {
-    /// Determines the kind of a record that cannot be read as a row, or that may not be one. `clean`: it can be read.
+    /// Classifies a record that cannot be read as a row, or that might not be one. `clean`: it was read without errors.
     #[cold]
     pub(super) fn look(&mut self, record: &[u8], behind: Behind, clean: bool) -> Line {
         let follows = self.options.header || self.options.reading.find_header;
@@ -112,7 +112,7 @@ impl CsvDecoder {
         self.keep_layout();
     }
 
-    /// Sets how rows are split and read, by the layout.
+    /// Applies the current layout to the splitting and parsing of rows.
     pub(super) fn follow_layout(&mut self) {
         self.marks.delimiter = self.layout.delimiter;
         self.columns.iter_mut().for_each(|column| column.spelling.order = self.layout.order);
@@ -120,7 +120,7 @@ impl CsvDecoder {
         self.initials = self.initials();
     }
 
-    /// The layout is no longer that of the file's head.
+    /// Marks the layout as changed from that of the file's head, so that it is stored with the read position.
     pub(super) fn keep_layout(&mut self) {
         (self.is_later, self.is_new) = (true, true);
     }
@@ -133,7 +133,7 @@ impl CsvDecoder {
         }
     }
 
-    /// Whether the record is a single text without digits, in place of several values: `End of data`, `---`.
+    /// Whether the record is a footer: a single field without digits in place of several values, such as `End of data` or `---`.
     fn is_footer(&self) -> bool {
         let typed = |column: usize| self.layout.place(column) == 0 && !is_text(&self.fields[column].ty);
         let digits = |text: &[u8]| text.iter().any(u8::is_ascii_digit);
@@ -150,7 +150,7 @@ impl CsvDecoder {
         }
     }
 
-    /// The length of a line without any value. A blank line is a row if the only column is a text.
+    /// The length of the next line if it has no value. A blank line is a row if the only column is a string.
     #[cold]
     pub(super) fn empty_line(&mut self, rest: &[u8], last: bool) -> Option<usize> {
         let delimiter = self.marks.delimiter;

@@ -1,4 +1,4 @@
-//! Messages: one record each, or a small file with a header above its rows.
+//! Decodes CSV messages: one record each, or a small file with a header above its rows.
 
 use super::layout::{DELIMITERS, Examination};
 use super::record::Split;
@@ -9,11 +9,11 @@ use ef_proto::connector::{Csv, CsvReading};
 type Row = std::result::Result<Option<(u64, Problem)>, Problem>;
 
 impl CsvDecoder {
-    /// Reads a message as a row, with the present delimiter.
+    /// Reads a message as a row, with the current delimiter.
     pub(super) fn message(&mut self, payload: &[u8]) -> Row {
         match self.record.split(&self.marks, payload, true) {
             Split::Record(length) if length < payload.len() => {
-                Err((None, "expected one record, found more behind its line end".to_string()))
+                Err((None, "expected one record, found more after its line end".to_string()))
             }
             Split::Record(_) => self.row(),
             Split::Broken(_, reason) => Err((None, reason.to_string())),
@@ -21,7 +21,7 @@ impl CsvDecoder {
         }
     }
 
-    /// Tries other delimiters for a message that cannot be read with the present one.
+    /// Tries other delimiters for a message that cannot be read with the current one.
     #[cold]
     pub(super) fn message_otherwise(&mut self, payload: &[u8]) -> bool {
         let (rows, before, several) = (self.rows, self.marks.delimiter, self.columns.len() > 1);

@@ -1,16 +1,16 @@
-//! The table's columns by their names in a header: in any order and letter case, with blanks and units around them.
+//! Matches the table's columns to the names in a header: in any order and letter case, with spaces and units around them.
 //!
-//! A name is found as it is, else without regard to case and punctuation, else without the unit behind it: `Temp, °C`,
-//! `temperature [°C]`, `Temp (C)`. Two fields that a column could be are none: nothing is guessed.
+//! A name is matched exactly, else ignoring case and punctuation, else without the unit after it: `Temp, °C`,
+//! `temperature [°C]`, `Temp (C)`. A column that matches two fields is left unmatched: nothing is guessed.
 
 use super::units::is_unit;
 
 /// The positions of a table's columns in a line.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Places {
-    /// The field of each column.
+    /// The field index of each column.
     pub fields: Vec<Option<usize>>,
-    /// A column that two fields could belong to.
+    /// An ambiguous column, and the two fields that match it.
     pub twofold: Option<(usize, usize, usize)>,
 }
 
@@ -19,7 +19,7 @@ impl Places {
         self.fields.iter().flatten().count()
     }
 
-    /// All fields, if none is missing.
+    /// The field index of every column, or None if any is missing.
     pub fn all(&self) -> Option<Vec<usize>> {
         self.fields.iter().copied().collect()
     }
@@ -74,14 +74,14 @@ fn fold(name: &str) -> String {
     if folded.is_empty() { name.trim().to_owned() } else { folded }
 }
 
-/// `Temp, °C (S/N: 17)` and `Temp [°C]` are `Temp`.
+/// Strips brackets and anything after a comma: `Temp, °C (S/N: 17)` and `Temp [°C]` become `Temp`.
 fn without_brackets(name: &str) -> &str {
     let name = name.trim();
     let end = name.find(['(', '[', '{', '<', ',']).filter(|end| *end > 0).unwrap_or(name.len());
     name[..end].trim_end()
 }
 
-/// `Temp in °C`, `Temp °C` and `Temp/°C` are `Temp`; `Flow rate/hour` has no unit.
+/// Strips a unit: `Temp in °C`, `Temp °C` and `Temp/°C` become `Temp`; `Flow rate/hour` has no unit.
 fn without_unit(name: &str) -> &str {
     let is_sign = |text: &str| text.contains(['°', '%', '²', '³', 'µ', 'Ω']);
     let is_short = |text: &str| text.split_once('/').is_some_and(|(above, below)| above.len() <= 3 && below.len() <= 3);
@@ -97,7 +97,7 @@ fn without_unit(name: &str) -> &str {
     }
 }
 
-/// `Flow rate/hour` is `Flow` if nothing else is.
+/// Strips a last word with a slash, as a last resort: `Flow rate/hour` becomes `Flow`.
 fn without_fraction(name: &str) -> &str {
     match name.rsplit_once(' ') {
         Some((before, last)) if last.contains('/') => before.trim_end(),

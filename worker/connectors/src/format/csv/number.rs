@@ -1,16 +1,16 @@
-//! Numbers as people and spreadsheets write them: `12,5`, `1.234,5`, `1 234`, `(5)`, `5-`.
+//! Parses numbers as users and spreadsheets write them: `12,5`, `1.234,5`, `1 234`, `(5)`, `5-`.
 //!
-//! A number alone often tells which mark stands before its fraction: `12,5` and `1.234,5` can mean one thing only. `1,234`
-//! can mean two, and is then read as the other numbers of the file are, or refused.
+//! A number often reveals its decimal separator: `12,5` and `1.234,5` are unambiguous. `1,234` is ambiguous, and is
+//! read like the file's other numbers, or rejected.
 
 use ef_proto::connector::DecimalMark;
 
-/// A number in another notation than the plain one.
+/// The result of converting a number to plain notation.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Respelled {
-    /// In plain notation.
+    /// The number in plain notation.
     Plain(Vec<u8>),
-    /// `1,234`.
+    /// The separator could mark thousands or a fraction, as in `1,234`.
     Ambiguous,
     /// The text is not a number.
     No,
@@ -24,7 +24,7 @@ struct Parts {
     exponent: Vec<u8>,
 }
 
-/// None: the text is not a number in any notation.
+/// Splits a number into its parts; None if it is not a number in any notation.
 fn parts(text: &[u8]) -> Option<Parts> {
     let text = std::str::from_utf8(text).ok()?.trim();
     let bracketed = text.strip_prefix('(').and_then(|text| text.strip_suffix(')'));
@@ -68,7 +68,7 @@ pub(super) fn evidence(text: &[u8]) -> Option<DecimalMark> {
     if !fraction.iter().all(u8::is_ascii_digit) || !groups(whole, None) {
         return None;
     }
-    // A fraction follows after `0`, after more than three digits, and if it does not have three digits itself.
+    // The separator marks a fraction if it follows `0` or more than three digits, or is not followed by exactly three digits.
     let grouped = fraction.len() == 3 && (1..=3).contains(&whole.len()) && whole[0] != b'0';
     (!grouped).then(|| of(last))
 }

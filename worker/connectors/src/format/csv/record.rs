@@ -1,12 +1,12 @@
-//! One record of delimited text, split into its fields.
+//! Splits one record of delimited text into its fields.
 //!
-//! A splitter of its own instead of a library's, because it must know which fields were quoted (an empty field is NULL
-//! only without quotes) and where every record ends. Quoted fields may hold delimiters, line ends and doubled quotes;
-//! blanks may stand around the quotes.
+//! The splitter is not a library's, because it must know which fields were quoted (an empty field is NULL only without
+//! quotes) and where every record ends. Quoted fields may contain delimiters, line ends and doubled quotes; spaces may
+//! surround the quotes.
 
 use ef_proto::connector::Csv;
 
-/// The characters that separate records and fields.
+/// The delimiter, quote, escape and NULL literal with which records are split.
 #[derive(Clone, Debug)]
 pub(super) struct Marks {
     pub delimiter: u8,
@@ -26,7 +26,7 @@ impl Marks {
     }
 }
 
-/// The content of the fields, one after another.
+/// A split record: the contents of its fields in one buffer.
 #[derive(Default)]
 pub(super) struct Record {
     content: Vec<u8>,
@@ -121,7 +121,7 @@ impl Record {
                             at += 1;
                             break;
                         }
-                        _ => return Split::Broken(first_line(input), "a quoted field ends behind an escape character"),
+                        _ => return Split::Broken(first_line(input), "a quoted field ends after an escape character"),
                     }
                 }
                 if input.get(at) == Some(&b' ') && delimiter != b' ' {
@@ -186,7 +186,7 @@ impl Record {
     }
 }
 
-/// The number of blanks before a quoted field. None: the text is not quoted, although it may contain quotes.
+/// The number of spaces before a quoted field. None: the field is not quoted, although it may contain quotes.
 #[cold]
 fn quoted_behind_blanks(marks: &Marks, text: &[u8], last: bool) -> Option<usize> {
     let quote = marks.quote.filter(|_| marks.delimiter != b' ')?;
@@ -211,7 +211,7 @@ fn quoted_behind_blanks(marks: &Marks, text: &[u8], last: bool) -> Option<usize>
     ends.then_some(blanks)
 }
 
-/// The number of blanks at the beginning of the text.
+/// The number of leading spaces.
 fn blanks(text: &[u8]) -> usize {
     text.iter().take_while(|b| **b == b' ').count()
 }

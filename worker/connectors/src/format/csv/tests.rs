@@ -1,4 +1,4 @@
-//! Files as people save them, against the table that they were made of.
+//! Decodes CSV files in the dialects that users save, and compares them with the table they were generated from.
 
 mod tables;
 
@@ -16,7 +16,7 @@ use rand::{Rng, SeedableRng};
 const STRICT: CsvReading =
     CsvReading { charset: Charset::Auto, find_delimiter: false, find_header: false, skip_lines: 0, decimal: None };
 
-/// As in a table without options.
+/// The options of a table that sets none, so that everything is detected.
 fn open() -> Csv {
     Csv { reading: CsvReading { find_delimiter: true, find_header: true, ..STRICT }, ..Csv::default() }
 }
@@ -30,12 +30,12 @@ fn table(columns: &[(&str, DataType)]) -> Schema {
     Schema::new(columns.iter().map(|(name, ty)| Field::new(*name, ty.clone(), true)).collect())
 }
 
-/// ts, name, value
+/// The schema (ts, name, value).
 fn readings() -> Schema {
     table(&[("ts", DataType::Timestamp(Unit::Milli)), ("name", DataType::String), ("value", DataType::Float64)])
 }
 
-/// The rows of a file as text, and what was noted; or the first error with its line.
+/// Decodes a file into rows as strings, and the decoder's notes; or returns the first error with its line.
 fn read(options: &Csv, schema: &Schema, file: &[u8]) -> std::result::Result<(Vec<String>, Vec<String>), String> {
     let mut decoder = decoder(&Format::Csv(options.clone()), schema).expect("columns of text");
     let whole = file.len() <= HEAD_BYTES;
@@ -85,7 +85,7 @@ fn refusal(options: &Csv, schema: &Schema, file: &str) -> String {
 const ROWS: [&str; 2] = ["2026-03-14T06:59:00|Inlet|21.5", "2026-03-14T07:00:00|Outlet|1234.25"];
 
 #[test]
-fn a_file_is_read_as_people_save_it() {
+fn common_dialects_are_detected() {
     let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
     let (one, two) = ("2026-03-14 06:59:00,Inlet,21.5\n", "2026-03-14 07:00:00,Outlet,1234.25\n");
     let plain = format!("ts,name,value\n{one}{two}");
@@ -133,7 +133,7 @@ fn a_file_is_read_as_people_save_it() {
             assert_eq!(rows(&options, &readings(), file), ROWS, "{what}, header {}", options.header);
         }
     }
-    // What has no names is told by its values.
+    // Without a header, the dialect is detected from the values.
     for file in [
         format!("{one}{two}"),
         german.into(),
@@ -145,7 +145,7 @@ fn a_file_is_read_as_people_save_it() {
 }
 
 #[test]
-fn what_was_found_out_is_noted_and_a_plain_file_is_not_worth_a_word() {
+fn detected_dialect_is_noted_but_plain_file_is_not() {
     let notes = |options: &Csv, text: &str| read(options, &readings(), text.as_bytes()).expect(text).1;
     assert_eq!(notes(&open(), "2026-03-14 06:59:00,Inlet,21.5\n"), Vec::<String>::new());
     assert_eq!(notes(&with_header(), "name,ts,value\nInlet,2026-03-14 06:59:00,21.5\n"), Vec::<String>::new());
@@ -180,7 +180,7 @@ fn what_is_ambiguous_or_missing_is_refused_with_its_cause() {
         (
             open(),
             format!("{row};Inlet;1,234\n"),
-            "found \"1,234\"; whether its mark begins a fraction or parts thousands, 'csv.decimal-separator' says",
+            "found \"1,234\"; its separator may mark a fraction or thousands: set 'csv.decimal-separator'",
         ),
         (open(), format!("{row};a;2.5\n{row};b;1,5\n{row};c;1,234\n"), "'csv.decimal-separator'"),
         (
@@ -207,7 +207,7 @@ fn what_is_ambiguous_or_missing_is_refused_with_its_cause() {
 }
 
 #[test]
-fn one_certain_date_tells_the_order_of_all() {
+fn one_unambiguous_date_sets_the_order_of_all() {
     let read_dates = |dates: [&str; 2]| {
         let text: String = dates.iter().map(|date| format!("{date} 06:59:00;1,5\n")).collect();
         let schema = table(&[("ts", DataType::Timestamp(Unit::Milli)), ("value", DataType::Float64)]);
@@ -260,7 +260,7 @@ fn nulls_are_read_in_quotes_where_no_text_can_be() {
 }
 
 #[test]
-fn a_table_of_texts_has_a_header_only_in_its_first_line() {
+fn all_string_table_has_a_header_only_in_its_first_line() {
     let schema = table(&[("name", DataType::String), ("city", DataType::String)]);
     assert_eq!(rows(&open(), &schema, "Name,City\na,b\n"), ["a|b"]);
     assert_eq!(rows(&open(), &schema, "a,b\nname,city\n"), ["a|b", "name|city"]);
@@ -269,7 +269,7 @@ fn a_table_of_texts_has_a_header_only_in_its_first_line() {
 }
 
 #[test]
-fn a_growing_file_is_told_by_its_first_whole_lines() {
+fn growing_file_is_detected_by_its_first_complete_lines() {
     let decoder = |options: Csv| decoder(&Format::Csv(options), &readings()).expect("columns of text");
     let examine = |options: &Csv, text: &str| {
         decoder(options.clone()).examine(Head { bytes: text.as_bytes(), whole: false, last: false })
@@ -284,7 +284,7 @@ fn a_growing_file_is_told_by_its_first_whole_lines() {
 }
 
 #[test]
-fn a_number_behind_the_head_tells_those_that_follow_it() {
+fn number_after_the_head_sets_the_separator_of_later_ones() {
     let schema = table(&[("n", DataType::Int64), ("v", DataType::Float64)]);
     let mut decoder = decoder(&Format::Csv(with_header()), &schema).expect("numbers");
     let form = decoder.examine(Head { bytes: b"n;v\n1;20\n", whole: false, last: false });
@@ -313,7 +313,7 @@ fn a_message_is_exactly_one_record_without_a_header() {
         assert_eq!(decode(text), Ok(1), "{text:?}");
     }
     for (text, expected) in [
-        ("4,a\n5,b", "expected one record, found more behind its line end"),
+        ("4,a\n5,b", "expected one record, found more after its line end"),
         ("x,a", "column \"n\": expected"),
         ("6", "expected 2 columns, found 1"),
         ("7,\"a", "a quoted field is never closed"),
@@ -325,7 +325,7 @@ fn a_message_is_exactly_one_record_without_a_header() {
 }
 
 #[test]
-fn messages_tell_their_delimiter_and_encoding_too() {
+fn delimiter_and_encoding_of_messages_are_detected() {
     let schema = table(&[("n", DataType::Int64), ("v", DataType::Float64)]);
     for on_error in [OnError::Fail, OnError::Null] {
         let mut decoder = decoder(&Format::Csv(Csv { on_error, ..open() }), &schema).expect("numbers");
@@ -359,7 +359,7 @@ struct Dialect {
 impl Dialect {
     fn any(rng: &mut SmallRng) -> Dialect {
         let delimiter = [',', ';', '\t', '|'][rng.random_range(0..4)];
-        // Of what is saved, what is and what is not a remark.
+        // Choose the saved columns and their order; the last one, the remark, is optional.
         let mut order = vec![0, 1, 2, 3, 4];
         order.truncate(rng.random_range(4..=5));
         order.shuffle(rng);
@@ -448,7 +448,7 @@ fn a_table_reads_the_same_in_every_dialect_and_from_every_position() {
         let file = dialect.bytes(&text);
         let shown = || format!("seed {seed}: {text}");
 
-        // In pieces of any length; at a stop another decoder goes on, as behind a restore.
+        // Feed the file in pieces of random length, and sometimes continue with a new decoder, as after a restore.
         let options = Csv { header: rng.random_bool(0.5), ..open() };
         let new = || decoder(&Format::Csv(options.clone()), &schema).expect("columns of text");
         let mut reader = new();

@@ -67,7 +67,7 @@ const WORDS: &[&str] = &[
     "med",
 ];
 
-/// `°C`, `[bar]`, `Volts`, `Avg`.
+/// Whether the string is a unit or a kind of value: `°C`, `[bar]`, `Volts`, `Avg`.
 pub(super) fn is_unit(text: &str) -> bool {
     let text = text.trim();
     let bracketed = |open, close| text.len() > 2 && text.starts_with(open) && text.ends_with(close);

@@ -1,5 +1,5 @@
-//! `avro`: a row as a binary datum of the schema that follows from the columns; `avro-confluent`: behind the id that
-//! the registry has given to that schema.
+//! `avro`: encodes a row as a binary datum of the schema derived from the columns. `avro-confluent` prefixes it with
+//! the schema's id in the registry.
 
 use super::view::{Values, View};
 use crate::error::{Error, Result};
@@ -102,7 +102,7 @@ fn write_value(ty: &DataType, view: &View, row: usize, out: &mut Vec<u8>) -> Res
     Ok(())
 }
 
-/// The number without bytes that only repeat the sign.
+/// A big-endian number without the leading bytes that only repeat the sign.
 fn shortest(bytes: &[u8; 16]) -> &[u8] {
     let sign = if bytes[0] & 0x80 != 0 { 0xff } else { 0 };
     let spare = bytes.windows(2).take_while(|pair| pair[0] == sign && (pair[1] ^ sign) & 0x80 == 0).count();

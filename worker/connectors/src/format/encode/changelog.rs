@@ -1,7 +1,7 @@
-//! Rows of a changelog, the data as in `json`. Rows of a stream that only inserts are `+I`.
+//! Encodes changelog rows, with their data as in `json`. Rows of an insert-only stream are `+I`.
 //!
-//! `changelog-json`: `{"op":"+U","data":{…}}`. `debezium-json`, as Flink writes it: +I and +U are creations (`c`), -U and -D
-//! are deletions (`d`). An update is so two messages, which whoever reads them adds up to the same table.
+//! `changelog-json`: `{"op":"+U","data":{…}}`. `debezium-json`, as Flink writes it: +I and +U are creations (`c`), -U
+//! and -D are deletions (`d`). An update is therefore two messages, from which a consumer materializes the same table.
 
 use super::json::{Object, kind, kinds};
 use crate::error::Result;

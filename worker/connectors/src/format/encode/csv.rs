@@ -1,6 +1,6 @@
-//! CSV rows. A field is quoted when it would not read back as it is: it holds a delimiter, a quote, an escape or a
-//! line break, begins or ends with a space, is empty, or looks like the NULL literal. NULL itself is not quoted, but for the
-//! first one of a row that would have no text at all: readers pass over empty lines.
+//! Encodes CSV rows. A field is quoted if it would not read back unchanged: it contains a delimiter, a quote, an escape
+//! or a line break, begins or ends with a space, is empty, or looks like the NULL literal. NULL is not quoted, except
+//! in the first field of a row that would otherwise be empty, because readers skip empty lines.
 
 use super::view::{self, Values, View};
 use crate::error::{Error, Result};
@@ -20,7 +20,7 @@ impl Encoder {
         Encoder { options: options.clone(), schema: schema.clone() }
     }
 
-    /// None: the text needs quotes, but the format has none.
+    /// Writes a string, quoted if needed. None: it needs quotes, but quoting is disabled.
     fn write_text(&self, text: &[u8], out: &mut Vec<u8>) -> Option<()> {
         let Csv { delimiter, quote, escape, .. } = self.options;
         let special = |b: &u8| *b == delimiter || *b == b'\n' || *b == b'\r' || Some(*b) == quote || Some(*b) == escape;
@@ -58,7 +58,7 @@ impl Encoder {
         Some(())
     }
 
-    /// Writes a row without any text as an empty quoted text.
+    /// Inserts an empty quoted string into a row that is otherwise empty.
     #[cold]
     fn mark_empty(&self, start: usize, out: &mut Vec<u8>) -> Result<()> {
         match self.options.quote {
@@ -97,7 +97,7 @@ impl Encoder {
         Ok(())
     }
 
-    /// Writes several plain values with a separator between them as one text.
+    /// Writes several scalar values as one field, with a separator between them.
     fn write_parts<'a>(&self, parts: impl Iterator<Item = (&'a View<'a>, usize)>, out: &mut Vec<u8>) -> Option<()> {
         let mut text = Vec::new();
         for (number, (view, row)) in parts.enumerate() {

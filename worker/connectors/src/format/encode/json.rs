@@ -1,4 +1,4 @@
-//! One JSON object a row, with every column of the table: NULL is written as `null`.
+//! Encodes each row as one JSON object, with every column of the table: NULL is written as `null`.
 //!
 //! Decimals are written with all their digits as numbers, bytes as base64, NaN and the infinities as strings (as
 //! Jackson does), map keys as strings.
@@ -15,7 +15,7 @@ use ef_proto::schema::{DataType, Field, RowKind, Schema};
 
 pub(super) struct Encoder {
     object: Object,
-    /// Each row begins with `{"_op":"+I",` or the like.
+    /// Whether each row begins with its kind, such as `{"_op":"+I",`.
     with_op: bool,
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn kinds(batch: &RecordBatch) -> Result<&[i8]> {
 }
 
 pub(crate) fn kind(op: i8) -> Result<RowKind> {
-    RowKind::from_i8(op).ok_or_else(|| Error::new(Code::Internal, format!("{op} is no row kind")))
+    RowKind::from_i8(op).ok_or_else(|| Error::new(Code::Internal, format!("{op} is not a row kind")))
 }
 
 /// Writes rows as objects. Keys are escaped once.
@@ -71,7 +71,7 @@ enum Shape {
     /// The text before each value: `{"first":`, `,"second":` …
     Row(Vec<(Vec<u8>, Shape)>),
     Array(Box<Shape>),
-    /// The keys and the values.
+    /// The shapes of the keys and of the values.
     Map(Box<[Shape; 2]>),
 }
 

@@ -35,14 +35,14 @@ pub trait Encoder: Send {
         self.write(batch, out, &mut |out| out.push(b'\n'))
     }
 
-    /// Appends every row of the batch without line ends, and the end of each row in `out`: row i is `out[ends[i -
-    /// 1]..ends[i]]`, if both were empty before.
+    /// Appends every row of the batch without line ends, and pushes each row's end offset to `ends`. If both were empty
+    /// before, row i is `out[ends[i - 1]..ends[i]]`.
     fn encode_rows(&mut self, batch: &RecordBatch, out: &mut Vec<u8>, ends: &mut Vec<usize>) -> Result<()> {
         self.write(batch, out, &mut |out| ends.push(out.len()))
     }
 }
 
-/// `schema` is without `_op`; `changelog`: batches have `_op` as their last column.
+/// Creates the encoder for a format. `schema` is without `_op`; `changelog`: batches have `_op` as their last column.
 pub fn encoder(format: &Format, schema: &Schema, changelog: bool) -> Result<Box<dyn Encoder>> {
     Ok(match format {
         Format::Json(options) => Box::new(json::Encoder::new(options, schema)),

@@ -1,5 +1,5 @@
-//! `protobuf`: a row as a message. A NULL is a field that is left out; in arrays and maps, which have no place for it,
-//! it is the default of its type, or the text of `'protobuf.write-null-string-literal'`.
+//! `protobuf`: encodes a row as a message. A NULL field is omitted. Arrays and maps cannot hold NULL, so there it
+//! becomes the type's default, or the value of `'protobuf.write-null-string-literal'`.
 
 use super::view::{Values, View};
 use crate::error::{Error, Result};
@@ -66,7 +66,7 @@ impl Writer<'_> {
                 tag(field.number, kind, out);
                 let value = out.len();
                 self.value(kind, view, row, out)?;
-                // Zero or an empty text is the default, and is left out.
+                // Zero or an empty string is the default, and is omitted.
                 if !presence && out[value..].iter().all(|byte| *byte == 0) {
                     out.truncate(start);
                 }
@@ -104,7 +104,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Writes a value that must be present.
+    /// Writes an item of an array or map, with a default value in place of NULL.
     fn item(&self, kind: &Kind, view: &View, row: usize, out: &mut Vec<u8>) -> Written {
         if !view.is_null(row) {
             return self.value(kind, view, row, out);
@@ -184,7 +184,7 @@ fn integer(kind: &Kind, value: i64, out: &mut Vec<u8>) -> Written {
     Ok(())
 }
 
-/// The number of an enum's name, or of a text that is a number.
+/// The number of an enum value, given by name or as digits.
 fn number_of(values: &[(i32, String)], text: &str) -> std::result::Result<i32, Box<Problem>> {
     let named = values.iter().find(|(_, name)| name == text).map(|(number, _)| *number);
     named.or_else(|| text.parse().ok()).ok_or_else(|| {
@@ -218,7 +218,7 @@ fn write_span(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Writes the output of `write` after its length, which mostly needs one byte.
+/// Writes the output of `write`, prefixed with its length, which usually needs one byte.
 fn spanned(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> Written) -> Written {
     let at = out.len();
     out.push(0);

@@ -72,7 +72,10 @@ impl super::Encoder for Encoder {
             at = out.len();
         })?;
         if broken {
-            let what = format!("raw: a value of column `{}` has a line end, and is to be a line", self.fields[0].name);
+            let what = format!(
+                "raw: a value of column `{}` has a line end, and cannot be written as one line",
+                self.fields[0].name
+            );
             return Err(Error::new(Code::Invalid, what));
         }
         Ok(())

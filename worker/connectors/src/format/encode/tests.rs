@@ -1,4 +1,4 @@
-//! Encoded lines read back, by serde_json, as what the arrays hold.
+//! Checks that encoded rows, read back with serde_json, equal the values in the arrays.
 
 use super::*;
 use arrow_array::types::Int32Type;
@@ -179,7 +179,7 @@ fn csv_quotes_what_would_not_read_back() {
 }
 
 #[test]
-fn rows_of_messages_end_where_they_are_said_to_and_carry_no_line_end() {
+fn message_rows_have_correct_end_offsets_and_no_line_end() {
     let fields = vec![field("id", DataType::Int64), field("s", DataType::String)];
     let ids: ArrayRef = Arc::new(Int64Array::from(vec![1, 2, 3]));
     let texts: ArrayRef = Arc::new(StringArray::from(vec![Some("a\nb"), None, Some("")]));

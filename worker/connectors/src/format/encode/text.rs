@@ -13,7 +13,7 @@ use ef_proto::schema::Schema;
 pub(crate) struct Texts(Object);
 
 impl Texts {
-    /// `schema` without `_op`.
+    /// Creates a formatter for the columns of `schema`, which is without `_op`.
     pub fn new(schema: &Schema) -> Texts {
         Texts(Object::new(TimestampFormat::Sql, schema))
     }
@@ -22,7 +22,7 @@ impl Texts {
         self.0.views(batch)
     }
 
-    /// Appends the value of a column in a row. Appends nothing for NULL, as for an empty text: the caller must check
+    /// Appends the value of a column in a row. Appends nothing for NULL, as for an empty string: the caller must check
     /// the view first.
     pub fn write(&self, views: &[View<'_>], column: usize, row: usize, out: &mut Vec<u8>) {
         let view = &views[column];
@@ -34,7 +34,7 @@ impl Texts {
         }
         let start = out.len();
         self.0.write_field(view, column, row, out);
-        // The texts that JSON quotes here need no escapes.
+        // Strip the quotes: the non-string values that JSON quotes contain no escapes.
         if out.get(start) == Some(&b'"') {
             out.remove(start);
             out.pop();
@@ -63,7 +63,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn values_are_texts_without_quotes() {
+    fn values_are_strings_without_quotes() {
         let list = ListArray::from_iter_primitive::<Int32Type, _, _>([Some([Some(1), None])]);
         let cases: Vec<(DataType, ArrayRef, &str)> = vec![
             (DataType::String, Arc::new(StringArray::from(vec!["a \"b\"\n"])), "a \"b\"\n"),

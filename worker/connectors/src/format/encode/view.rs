@@ -31,7 +31,7 @@ pub(crate) enum Values<'a> {
     Bytes(&'a BinaryArray),
     Date(&'a [i32]),
     Time(&'a [i32]),
-    /// `true`: an instant (TIMESTAMP_LTZ).
+    /// The values, their unit, and whether they are instants (TIMESTAMP_LTZ).
     Timestamp(&'a [i64], Unit, bool),
     Row(Vec<View<'a>>),
     Array(&'a [i32], Box<View<'a>>),
@@ -160,7 +160,7 @@ pub(crate) fn write_decimal(out: &mut Vec<u8>, unscaled: i128, scale: i8) {
     }
 }
 
-/// As in RFC 4648, with padding.
+/// Writes base64 as in RFC 4648, with padding.
 pub(crate) fn write_base64(out: &mut Vec<u8>, bytes: &[u8]) {
     let start = out.len();
     out.resize(start + bytes.len().div_ceil(3) * 4, 0);

@@ -105,7 +105,7 @@ pub(super) fn variable_decimal(column: &mut Column, cursor: &mut Cursor, depth: 
     Ok(decimal.is_some_and(|decimal| scalar::append(column, decimal.as_bytes())))
 }
 
-/// Whether a quoted text is the base64 of a decimal for this column.
+/// The scale of the column's decimals, if strings are base64-encoded decimals for this column.
 #[inline(always)]
 pub(super) fn scale_of(column: &Column) -> Option<i16> {
     match column.spelling.logical {

@@ -8,7 +8,7 @@ use std::fmt::Write;
 /// Largest depth of arrays and objects.
 pub(super) const DEPTH_MAX: u32 = 64;
 
-/// A short number: `mantissa` / 10^`decimals`.
+/// A number of at most 18 digits: `mantissa` / 10^`decimals`.
 pub(crate) struct Short {
     pub negative: bool,
     pub mantissa: u64,
@@ -31,11 +31,11 @@ const HIGH: u64 = 0x8080_8080_8080_8080;
 pub(crate) struct Cursor<'a> {
     pub input: &'a [u8],
     pub at: usize,
-    /// A value that its column cannot hold becomes NULL.
+    /// Whether a value that its column cannot hold becomes NULL.
     pub lenient: bool,
-    /// Line ends count as white space.
+    /// Whether line ends count as white space.
     pub multiline: bool,
-    /// What an input that ends too early is called in messages.
+    /// The name of the input in errors about its premature end: "line", "file" or "message".
     pub whole: &'static str,
     /// How `NaN` and `Infinity` are read, which are not valid JSON.
     pub non_finite: Option<NonFinite>,
@@ -50,7 +50,7 @@ fn word(input: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(bytes.try_into().expect("eight bytes")))
 }
 
-/// The number of eight digits; each byte of `digits` is 0 to 9, and the first digit is the lowest byte.
+/// The value of eight digits; each byte of `digits` is 0 to 9, and the first digit is the lowest byte.
 #[inline(always)]
 fn eight(digits: u64) -> u64 {
     let pairs = digits.wrapping_mul(10).wrapping_add(digits >> 8);
@@ -243,7 +243,7 @@ impl<'a> Cursor<'a> {
                 | word.wrapping_sub(ONES * 0x20) & !word)
                 & HIGH;
             if stop != 0 {
-                // The test is exact up to its first hit.
+                // The bit trick is exact only up to its first match.
                 let bits = stop.trailing_zeros() - 7;
                 high |= word & HIGH & !(u64::MAX << bits);
                 return (at + bits as usize / 8, high == 0);
@@ -374,7 +374,7 @@ impl<'a> Cursor<'a> {
         Some((sign + letters, name))
     }
 
-    /// Skips such a word. None for anything else, and the cursor stays.
+    /// Consumes `NaN`, `Infinity` or the like and returns its name. For anything else returns None without moving the cursor.
     pub fn take_word_for_number(&mut self) -> Option<&'static str> {
         let (length, name) = self.word_for_number()?;
         self.at += length;

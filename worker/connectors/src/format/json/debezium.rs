@@ -1,9 +1,9 @@
-//! `debezium-json`: changes of a database's rows, `{"before":…,"after":…,"op":"u"}`, as rows of a changelog.
+//! `debezium-json`: decodes a database's change events, `{"before":…,"after":…,"op":"u"}`, into changelog rows.
 //!
 //! Operations `c` (insert) and `r` (snapshot) become +I, `u` becomes -U and +U, `d` becomes -D; an empty message (a
-//! tombstone for the broker) becomes no row. The last column is `_op`. What else Debezium tells (`source`, `ts_ms`, …)
-//! is checked to be JSON and passed over; the rows themselves are read as `json` does, but for times and decimals: what
-//! their numbers mean is in the schema that a message has beside its payload, or in an option.
+//! tombstone) produces no row. The last column is `_op`. Other fields (`source`, `ts_ms`, …) are validated as JSON and
+//! skipped. The rows are read as in `json`, except for times and decimals, whose encoding comes from the schema beside
+//! the message's payload, or from an option.
 
 use super::super::column::{Column, Values};
 use super::super::records::{NulledFields, Parse, Record, Records, problem};
@@ -20,7 +20,7 @@ pub(crate) struct Debezium {
     keys: Keys,
     schema_include: bool,
     spelling: Spelling,
-    /// The schema by which the columns are read.
+    /// The JSON of the last message's schema, which has been applied to the columns.
     schema: Vec<u8>,
     lenient: bool,
     scratch: Vec<u8>,
@@ -28,11 +28,11 @@ pub(crate) struct Debezium {
     line: Vec<u8>,
 }
 
-/// `schema` has `_op` as its last column.
+/// Creates the decoder. `schema` must have `_op` as its last column.
 pub(crate) fn decoder(schema: &Schema, options: &DebeziumJson) -> Result<Records<Debezium>> {
     let Some((op, columns)) = schema.fields.split_last().filter(|(op, _)| op.name == OP_COLUMN) else {
         return Err(Error::invalid(format!(
-            "format 'debezium-json' delivers `{OP_COLUMN}`, and the plan has no place for it"
+            "format 'debezium-json' delivers `{OP_COLUMN}`, and the plan has no column for it"
         )));
     };
     debug_assert!(!op.nullable);
@@ -200,9 +200,10 @@ impl Debezium {
         if at.is_empty() {
             let why = match kind {
                 RowKind::UpdateBefore | RowKind::Delete => {
-                    "null or missing, and the change takes a row away; a PostgreSQL table needs REPLICA IDENTITY FULL"
+                    "null or missing, and the change retracts a row; a PostgreSQL table needs REPLICA \
+                     IDENTITY FULL"
                 }
-                _ => "null or missing, and the change brings a row",
+                _ => "null or missing, and the change adds a row",
             };
             return Err(problem(why).within(name));
         }
@@ -216,7 +217,7 @@ impl Debezium {
                 nulled.first = cursor.first_nulled.map(|problem| problem.within(name));
             }
         }
-        let Values::Int8(kinds) = &mut op.values else { return Err(problem("the kind of a row is no TINYINT")) };
+        let Values::Int8(kinds) = &mut op.values else { return Err(problem("the kind of a row is not a TINYINT")) };
         kinds.push(kind as i8);
         op.valid();
         Ok(())

@@ -1,8 +1,8 @@
-//! Files whose rows are not lines: one array over many lines, objects printed over several lines each.
+//! Decodes JSON files whose rows are not lines: one array over many lines, or pretty-printed objects.
 //!
-//! Nothing is remembered between two calls, so that reading can go on from any position in a checkpoint: behind a row,
-//! commas, white space and the brackets of the root may follow in any number. Only the end tells whether an array was
-//! closed, so the bytes behind its last row are left for the last call.
+//! No state is kept between two calls, so that reading can resume from any checkpointed position: any number of commas,
+//! white space and brackets of the root may follow a row. Only the end of the file shows whether an array was closed,
+//! so the bytes after its last row are left for the last call.
 
 use super::super::decode::{DecodeError, Decoded, Head, Nulled, Stop, line_ends};
 use super::JsonDecoder;
@@ -79,7 +79,7 @@ fn end_of(input: &[u8], start: usize) -> Option<usize> {
     None
 }
 
-/// Whether the bytes behind a `[` are those of a row, where rows are arrays.
+/// Whether the bytes after a `[` begin a row, when rows are arrays.
 fn begins_row(rest: &[u8]) -> bool {
     !matches!(rest.trim_ascii_start().first(), Some(b'[' | b']'))
 }
@@ -89,7 +89,7 @@ impl JsonDecoder {
         let first = head.bytes.trim_ascii_start().first();
         Some(match is_document(head.bytes, head.whole, head.last)? {
             false => Form::Lines,
-            // Base fields apply to a whole pack.
+            // A SenML pack is read as one value, because its base fields apply to all its records.
             true if first == Some(&b'[') && !matches!(self.rows, Rows::Senml) => Form::Items,
             true => Form::Values,
         })

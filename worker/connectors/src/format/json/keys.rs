@@ -9,7 +9,7 @@ use std::collections::HashMap;
 const LEARNED_MAX: usize = 1024;
 const LEARNED_KEY_BYTES: usize = 256;
 
-/// `"name":` as in the input, with its first 16 bytes as masked words.
+/// A key as it appears in the input (`"name":`), with its first 16 bytes as masked words for fast comparison.
 #[derive(Debug)]
 struct Key {
     text: Box<[u8]>,
@@ -43,7 +43,7 @@ impl Key {
     }
 }
 
-/// The keys of an object: those of columns first, then remembered ones.
+/// Maps the keys of an object to columns. The columns' keys come first, then remembered unknown keys.
 #[derive(Debug, Default)]
 pub(crate) struct Keys {
     columns: usize,

@@ -1,14 +1,14 @@
-//! JSON objects to columns, by a schema known beforehand: one a line in files, one a message from brokers.
+//! Decodes JSON objects into columns of a known schema: one per line in files, one per message from brokers.
 //!
-//! One strict parser: it expects the keys in the order seen last (a compare of 16 bytes a key), reads digits eight at a
-//! time, and leaves all that is rare (escapes, exponents, numbers in strings, unknown keys) to cold functions. What it
-//! accepts beyond plain types, as Flink does: numbers and booleans as strings, anything as the text of a STRING column,
-//! the last of several equal keys, missing fields as NULL. By [`OnError::Null`] a value that its column cannot hold is NULL
-//! too, the innermost one that may be. Whole numbers may be written `1.0` or `1e3`. Times are a matter of `spelling`.
+//! The parser is strict. It expects keys in the order last seen (one 16-byte comparison per key), reads digits eight at
+//! a time, and leaves rare cases (escapes, exponents, numbers in strings, unknown keys) to cold functions. Like Flink
+//! it accepts numbers and booleans as strings, any value as the text of a STRING column, the last of several equal
+//! keys, and missing fields as NULL. With [`OnError::Null`], a value that its column cannot hold makes the innermost
+//! nullable field NULL. Integers may be written `1.0` or `1e3`. `spelling` handles times.
 //!
-//! An array at the root of a line or message is a row for each item; several objects may share a line, and lines a
-//! message. Files that are no lines at all are `document`s; where rows lie deeper, `rows` finds them, and of a file that is
-//! one object `records` tells where that is.
+//! An array at the root of a line or message gives one row per item; a line may hold several objects, and a message
+//! several lines. `document` reads files that are not line-delimited; `rows` finds nested rows, and `records` detects
+//! where they are in a file that is one object.
 
 mod connect;
 mod cursor;
@@ -48,9 +48,9 @@ pub struct JsonDecoder {
     bytes: usize,
     on_error: OnError,
     non_finite: Option<NonFinite>,
-    /// The form of the present file.
+    /// How the rows of the current file are arranged.
     form: Form,
-    /// `rows` come from the head of the file, not from the options.
+    /// Whether `rows` was detected from the head of the file rather than set by the options.
     is_found: bool,
 }
 
@@ -140,7 +140,7 @@ impl JsonDecoder {
                 return Ok(());
             }
             if memchr::memchr(b'\n', &cursor.input[end..cursor.at]).is_none() {
-                return Err(cursor.unexpected("nothing behind the JSON object"));
+                return Err(cursor.unexpected("nothing after the JSON object"));
             }
             self.rows.append(&mut self.table, cursor)?;
             end = cursor.at;
@@ -160,7 +160,8 @@ impl Decoder for JsonDecoder {
                 form.records = keys;
             }
             Place::Perhaps(places) => form.notes.push(format!(
-                "the file is one object without any column of the table; 'json.records' says where rows are, perhaps {}",
+                "the file is one object without any column of the table; set 'json.records' to where the \
+                 rows are, perhaps {}",
                 places.iter().map(|keys| format!("'{}'", records::shown(keys))).collect::<Vec<_>>().join(" or ")
             )),
         }

@@ -8,7 +8,7 @@ use super::cursor::Cursor;
 use crate::format::records::Parse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the head of a file reveals about its rows.
+/// Where the rows of a JSON file are, as detected from its head.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Place {
     /// The root is the row, or has the rows.

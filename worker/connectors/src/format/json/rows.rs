@@ -8,7 +8,7 @@ use super::{Keys, value};
 use crate::format::records::{Parse, problem};
 use ef_proto::connector::Json;
 
-/// The columns, with what is needed to fill them.
+/// The columns of a JSON decoder, with the state needed to fill them.
 pub(super) struct Table {
     pub columns: Vec<Column>,
     pub keys: Keys,
@@ -20,7 +20,7 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// Reads the object at the cursor as a row. After an error the table must be cut back.
+    /// Reads the object at the cursor as a row. After an error the caller must truncate the table.
     #[inline(always)]
     pub fn object(&mut self, cursor: &mut Cursor, depth: u32) -> Parse<()> {
         value::object(&mut self.columns, &mut self.keys, self.rows, cursor, &mut self.scratch, depth)?;
@@ -54,7 +54,7 @@ impl Rows {
         }
     }
 
-    /// Appends the rows of the value at the cursor. After an error the table must be cut back.
+    /// Appends the rows of the value at the cursor. After an error the caller must truncate the table.
     pub fn append(&self, table: &mut Table, cursor: &mut Cursor) -> Parse<()> {
         match self {
             Rows::Root if !table.items.is_empty() => arrays(table, &Outer::new(), cursor, 1),

@@ -2,8 +2,8 @@
 //! the last `bn`, `bt`, `bu`, `bv` and `bs`.
 //!
 //! Each record is rewritten as an object of its own, and then read like any other. The base fields stay in it, so that
-//! columns can have them too. Records with times relative to the time of arrival are skipped, because the decoder has
-//! no clock; so are records without a value, which only have base fields.
+//! columns can have them too. A time that is relative to the time of arrival is omitted, because the decoder has no
+//! clock. Records without a value, which only have base fields, are skipped.
 
 use super::super::scalar;
 use super::cursor::Cursor;
@@ -21,7 +21,7 @@ const UNITS: i128 = 10i128.pow(DECIMALS as u32);
 const BASES: [(&[u8], &[u8]); 5] = [(b"bn", b"n"), (b"bt", b"t"), (b"bu", b"u"), (b"bv", b"v"), (b"bs", b"s")];
 const VALUES: [&[u8]; 5] = [b"v", b"vs", b"vb", b"vd", b"s"];
 
-/// The current base fields, as in the pack.
+/// The current base fields of a SenML pack, as raw JSON.
 #[derive(Default)]
 pub(super) struct Pack {
     bases: [Option<Vec<u8>>; 5],

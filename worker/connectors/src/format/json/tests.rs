@@ -1,4 +1,4 @@
-//! The promises of the decoder, one by one.
+//! Tests each guarantee of the JSON decoder.
 
 mod random;
 
@@ -44,7 +44,7 @@ fn one(ty: DataType, text: &str) -> Result<ArrayRef, String> {
     }
 }
 
-/// What an array holds, as JSON; floats as their bits, so that -0.0 and the last digit count.
+/// An array's value as JSON. Floats are shown as their bits, so that -0.0 and the last digit count.
 fn shown(array: &dyn Array, row: usize) -> Value {
     if array.is_null(row) {
         return Value::Null;
@@ -152,7 +152,7 @@ fn values_of_other_types_are_taken_where_flink_takes_them() {
 }
 
 #[test]
-fn by_null_a_value_that_does_not_fit_is_null_and_only_what_is_no_record_is_bad() {
+fn on_error_null_nulls_bad_values_and_rejects_only_invalid_records() {
     let bid = DataType::Row(vec![
         Field::new("price", DataType::Int32, true),
         Field::new("tags", DataType::Array(Box::new(DataType::Int32)), true),
@@ -177,7 +177,7 @@ fn by_null_a_value_that_does_not_fit_is_null_and_only_what_is_no_record_is_bad()
             Some(bid(json!({"price": null, "tags": [1, null, 3], "map": {"a": null, "b": null}, "must": 2}))),
             4,
         ),
-        // NULL is the innermost field that may be.
+        // The innermost nullable field becomes NULL.
         (r#""s":"s","bid":{"price":1,"must":"x"}"#, Some(bid(json!(null))), 1),
         (r#""i":1,"s":"s""#, Some(json!([1, "s", null])), 0),
         (
@@ -208,7 +208,7 @@ fn by_null_a_value_that_does_not_fit_is_null_and_only_what_is_no_record_is_bad()
     let decoded = decoder.decode(b"{\"id\":1}\n{\"id\":2,\"i\":true}\n{\"id\":3,\"i\":\"\"}\n", true);
     let first = decoded.nulled.first.unwrap();
     assert_eq!((first.line, first.raw.as_str()), (1, "{\"id\":2,\"i\":true}"));
-    assert!(first.to_string().starts_with("column \"i\": expected a whole number"), "{first}");
+    assert!(first.to_string().starts_with("column \"i\": expected an integer"), "{first}");
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn of_equal_keys_the_last_wins() {
 }
 
 #[test]
-fn a_bad_row_is_told_with_line_and_path() {
+fn bad_row_is_reported_with_line_and_path() {
     let bid = DataType::Row(vec![Field::new("tags", DataType::Array(Box::new(DataType::Int32)), true)]);
     let mut decoder = decoder(&[("bid", bid, true), ("id", DataType::Int64, false)]);
     let input = b"{\"id\":1}\n\n{\"bid\":{\"tags\":[1,2,\"x\"]},\"id\":2}\n{\"bid\":null}\n{\"id\":null}\n{\"id\":1} x\n[1]\n{\"id\":5}";
@@ -233,7 +233,7 @@ fn a_bad_row_is_told_with_line_and_path() {
     assert_eq!(
         errors,
         [
-            "3: column \"bid.tags[2]\": expected a whole number from -2147483648 to 2147483647, found \"x\"",
+            "3: column \"bid.tags[2]\": expected an integer from -2147483648 to 2147483647, found \"x\"",
             "4: column \"id\": missing, and the column is NOT NULL",
             "5: column \"id\": null, and the column is NOT NULL",
             "6: expected a JSON object, found x",
@@ -252,7 +252,7 @@ fn nesting_has_a_limit_and_no_line_can_exhaust_the_stack() {
     }
 }
 
-/// What a message of a broker becomes: its row, or what is wrong.
+/// Decodes a broker's message, and returns its row's value or the error.
 fn message(text: &str) -> Result<i64, String> {
     let mut decoder = decoder(&[("n", DataType::Int64, false), ("s", DataType::String, true)]);
     let mut nulled = Nulled::default();
@@ -281,8 +281,8 @@ fn a_message_is_one_object_over_as_many_lines_as_it_likes() {
         ("\n", "expected a JSON object, found the end of the message"),
         ("[[1]]", "column \"[0][0]\": expected a JSON object, found 1"),
         ("null", "expected a JSON object, found null"),
-        ("{\"n\":7} {\"n\":8}", "expected nothing behind the JSON object, found an object"),
-        ("{\"n\":7} x", "expected nothing behind the JSON object, found x"),
+        ("{\"n\":7} {\"n\":8}", "expected nothing after the JSON object, found an object"),
+        ("{\"n\":7} x", "expected nothing after the JSON object, found x"),
         ("{\"n\":\n7", "found the end of the message"),
         ("{\"n\":7,\n\"s\":\"a\nb\"}", "a string is not closed before the end of the line"),
         ("{\"s\":\n\"x\"}", "column \"n\": missing, and the column is NOT NULL"),
@@ -326,11 +326,11 @@ fn numbers(options: Json, input: &str) -> (Vec<i64>, Vec<String>) {
 fn a_line_may_hold_several_objects_or_an_array_of_them() {
     let input = "{\"n\":1}{\"n\":2} {\"n\":3}\n[[{\"n\":4}],[],[{\"n\":5}]]\n[]\n{\"n\":6},\n[{\"n\":7}] {\"n\":8}";
     assert_eq!(numbers(Json::default(), input), ((1..=8).collect(), vec![]));
-    // A line is right as a whole, or bad as a whole.
+    // A line is accepted or rejected as a whole.
     let skip = Json { on_error: OnError::Skip, ..Json::default() };
     let (found, errors) = numbers(skip, "{\"n\":1}\n[{\"n\":2},{\"n\":\"x\"}]\n{\"n\":3}{\"n\":4\n{\"n\":5}\n");
     assert_eq!(found, [1, 5]);
-    assert!(errors[0].starts_with("2: column \"[1].n\": expected a whole number"), "{errors:?}");
+    assert!(errors[0].starts_with("2: column \"[1].n\": expected an integer"), "{errors:?}");
     assert!(errors[1].starts_with("3: expected a comma or }, found the end of the line"), "{errors:?}");
 }
 
@@ -394,14 +394,14 @@ fn records_lie_behind_a_path_and_have_the_fields_around_them() {
 }
 
 #[test]
-fn senml_packs_are_resolved_as_the_standard_says() {
+fn senml_packs_are_resolved_as_in_rfc_8428() {
     let types = [("n", DataType::String), ("t", DataType::Float64), ("u", DataType::String), ("v", DataType::Float64)];
     let fields = types.map(|(name, ty)| Field::new(name, ty, true)).to_vec();
     let fields =
         [fields, vec![Field::new("bn", DataType::String, true), Field::new("vs", DataType::String, true)]].concat();
     let options = Json { senml: true, ..Json::default() };
     let mut decoder = JsonDecoder::new(&Schema::new(fields), &options).unwrap();
-    // A base value is added, times before 2^28 are relative to now, a record without a value is none.
+    // A base value is added, times below 2^28 are relative to now, and a record without a value gives no row.
     let pack = r#"[{"bn":"urn:dev:","bt":1276020076.001,"bu":"A","bv":0.1,"n":"voltage","u":"V","v":120.1},
         {"n":"current","t":-5,"v":1.2},{"bn":"x:"},{"n":"label","vs":"on"},{"bt":0,"n":"soon","t":10,"v":1}]"#;
     assert_eq!(decoder.decode_record(pack.as_bytes(), &mut Nulled::default()), Ok(4));
@@ -421,7 +421,7 @@ fn senml_packs_are_resolved_as_the_standard_says() {
 }
 
 #[test]
-fn words_for_numbers_become_what_the_option_says() {
+fn nan_and_infinity_follow_the_option() {
     let line = r#"{"i":1,"f":nan,"other":[-Infinity],"s":"x"}"#;
     let read = |on_error: OnError, non_finite: Option<NonFinite>| {
         let types = [("i", DataType::Int32), ("f", DataType::Float64), ("s", DataType::String)];

@@ -20,7 +20,7 @@ const EXACT_F32: u64 = 1 << 24;
 const SMALL_MAP: usize = 16;
 
 /// Reads the object at the cursor into row `row` of the columns, which have `row` values each. After an error the
-/// caller must cut the columns back.
+/// caller must truncate the columns.
 #[inline]
 pub(super) fn object(
     columns: &mut [Column],
@@ -193,7 +193,7 @@ fn exact(column: &mut Column, cursor: &mut Cursor, scratch: &mut Vec<u8>, depth:
                     Some(digits) => scalar::append(column, digits.as_bytes()),
                     None => {
                         cursor.at = start;
-                        return Err(cursor.unexpected("a decimal in base64, as the message's schema says"));
+                        return Err(cursor.unexpected("a decimal in base64, as the message's schema specifies"));
                     }
                 },
             };

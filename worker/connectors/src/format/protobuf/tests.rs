@@ -1,4 +1,5 @@
-//! Messages against prost-reflect's: as it writes them, two of them behind each other (which must merge), cut and flipped.
+//! Tests Protobuf against prost-reflect as the oracle: its messages, concatenated messages (which must merge), and
+//! truncated and corrupted ones.
 
 use crate::format::decode::{DecodeError, Decoder, Nulled};
 use crate::format::decoder;
@@ -117,7 +118,7 @@ fn map(key: DataType, value: DataType) -> DataType {
     DataType::Map(Box::new(key), Box::new(value))
 }
 
-/// Not in the order of the message, either.
+/// The table's columns, in a different order than the message's fields.
 fn orders() -> Schema {
     let leaf = DataType::Row(vec![field("sizes", array(DataType::Int32)), field("sku", DataType::String)]);
     let item = DataType::Row(vec![
@@ -184,7 +185,7 @@ fn shown(batch: &RecordBatch, schema: &Schema) -> Vec<Value> {
     String::from_utf8(out).unwrap().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// A field of the oracle's message, as it is to be read.
+/// The value that the decoder must produce for a field of the oracle's message.
 fn wanted(message: &DynamicMessage, field: &FieldDescriptor, ty: &DataType) -> Value {
     let value = message.get_field(field);
     let gone =
@@ -198,7 +199,7 @@ fn row_of(message: &DynamicMessage, fields: &[Field]) -> Value {
         let found = descriptor.get_field_by_name(&field.name).expect("it is there");
         (field.name.clone(), wanted(message, &found, &field.ty))
     };
-    // Through text, as what it is compared with: serde_json reads some numbers off by the last bit.
+    // Round-trip through text like the value that it is compared with: serde_json misreads the last bit of some numbers.
     let row = Value::Object(fields.iter().map(one).collect());
     serde_json::from_str(&row.to_string()).expect("it is JSON")
 }
@@ -218,7 +219,7 @@ fn value_of(value: &Dynamic, kind: &Kind, ty: &DataType) -> Value {
         (Dynamic::I64(v), _) => json!(v),
         (Dynamic::U32(v), _) => json!(v),
         (Dynamic::U64(v), _) => json!(v),
-        // The shortest text of a float is what our JSON has.
+        // Our JSON encoder writes the shortest representation of a float.
         (Dynamic::F32(v), _) => float(f64::from(*v), v.to_string().parse::<f64>().map_or(Value::Null, |v| json!(v))),
         (Dynamic::F64(v), _) => float(*v, json!(v)),
         (Dynamic::String(v), _) => json!(v),
@@ -317,7 +318,7 @@ fn messages_read_as_the_oracle_reads_them_also_when_they_come_in_parts() {
     for seed in 0..3_000 {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut bytes = Vec::new();
-        // Encodings behind each other are one message.
+        // Concatenated encodings form one message.
         for _ in 0..[1, 1, 2, 3][rng.random_range(0..4)] {
             bytes.extend(random_message(&mut rng, &descriptor, 0).encode_to_vec());
         }
@@ -370,7 +371,7 @@ fn a_field_that_was_not_set_is_null_or_its_default() {
     let required = Schema::new(vec![Field::new("id", DataType::Int32, false)]);
     let error = read(reader(&plain, &required).as_mut(), &[]).unwrap_err();
     assert_eq!(error.to_string(), "column \"id\": missing, and the column is NOT NULL");
-    // A plain field of proto3 has always a value.
+    // A proto3 field without `optional` always has a value.
     let schema = Schema::new(vec![field("id", DataType::Int64), field("count", DataType::Int32)]);
     let mut decoder = reader(&options(PROTO3, "shop.v1.Order"), &schema);
     assert_eq!(read(decoder.as_mut(), &[]), Ok(1));
@@ -406,7 +407,7 @@ fn timestamps_become_timestamps() {
 }
 
 #[test]
-fn bad_messages_are_told_by_field_and_reason() {
+fn bad_messages_are_reported_with_field_and_reason() {
     let schema = Schema::new(vec![
         field("name", DataType::String),
         field("deltas", array(DataType::Int8)),
@@ -432,7 +433,7 @@ fn bad_messages_are_told_by_field_and_reason() {
         (&[0xf3, 1, 0x5b, 0xf4, 1], "column \"#30\": the end of group 30 within another"),
         (&[0x5b; 200], "column \"#11\": groups nested deeper than 100"),
         (&[0xf2, 1, 0x80], "column \"#30\": cut off in a varint"),
-        (&[0x00], "0 is no number of a field"),
+        (&[0x00], "0 is not a valid field number"),
         (&[0x80], "cut off in a varint"),
         (&[0xff; 12], "a varint has more than 10 bytes"),
     ] {
@@ -446,10 +447,10 @@ fn bad_messages_are_told_by_field_and_reason() {
 }
 
 #[test]
-fn groups_that_have_no_column_are_passed_over() {
+fn groups_without_a_column_are_skipped() {
     let schema = Schema::new(vec![field("name", DataType::String)]);
     let mut decoder = reader(&options(PROTO3, "shop.v1.Order"), &schema);
-    // Group 11 with a number; the same with a group and a span in it; behind them and before them the name.
+    // Group 11 with a number; the same with a nested group and a byte range; and the name, before and after them.
     let plain = [0x5b, 0x08, 0x01, 0x5c];
     let nested = [0x5b, 0x63, 0x0a, 2, 0x5c, 0x64, 0x64, 0x5c];
     let name = [0x0a, 1, b'x'];
@@ -495,7 +496,7 @@ fn null_in_a_list_of_strings_is_the_literal() {
 }
 
 proptest! {
-    /// What we read of a damaged message is what the oracle reads; what we refuse leaves nothing.
+    /// A damaged message that is accepted decodes as in the oracle; one that is rejected leaves no partial row.
     #[test]
     fn damaged_messages_never_panic_and_leave_nothing_half_read(
         seed in 0u64..1_000_000,
@@ -523,7 +524,7 @@ proptest! {
         if found.is_ok() {
             let oracle = DynamicMessage::decode(descriptor, bytes.as_slice());
             let found = decoder.take().unwrap();
-            // It refuses more: of a value that a later one replaces it looks at what is inside, too.
+            // The oracle rejects more: it also validates the contents of values that a later one replaces.
             if let Ok(oracle) = oracle {
                 prop_assert_eq!(&shown(&found, &schema)[0], &row_of(&oracle, &schema.fields));
             }

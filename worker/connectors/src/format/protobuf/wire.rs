@@ -26,7 +26,7 @@ pub const fn type_of(kind: &Kind) -> u8 {
 /// Largest depth of groups that are skipped.
 const GROUPS_MAX: usize = 100;
 
-/// A part of a message. Positions refer to the whole message.
+/// A cursor over a part of a message. Positions refer to the whole message.
 pub struct Wire<'a> {
     pub input: &'a [u8],
     at: usize,
@@ -78,7 +78,7 @@ impl<'a> Wire<'a> {
         let tag = self.varint()?;
         let number = tag >> 3;
         if number == 0 || tag > u64::from(u32::MAX) {
-            return Err(problem(format!("{number} is no number of a field")));
+            return Err(problem(format!("{number} is not a valid field number")));
         }
         Ok((number as u32, (tag & 7) as u8))
     }

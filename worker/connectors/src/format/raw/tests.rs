@@ -1,4 +1,4 @@
-//! Values as payloads and back, in both byte orders, as messages and as lines.
+//! Round-trips values through the `raw` format in both byte orders, as messages and as lines.
 
 use super::{Column, Raw, misread};
 use crate::format::decode::{Nulled, Stop};
@@ -21,7 +21,7 @@ fn table(ty: DataType, nullable: bool) -> Schema {
     Schema::new(vec![Field::new("x", ty, nullable)])
 }
 
-/// Every row there and back; the payloads.
+/// Round-trips every row of the column, and returns the payloads.
 fn round(ty: DataType, column: ArrayRef, big_endian: bool) -> Vec<Vec<u8>> {
     let schema = table(ty, true);
     let batch = RecordBatch::try_new(schema.to_arrow(), vec![column]).unwrap();
@@ -101,21 +101,21 @@ fn numbers_and_switches_are_read_as_devices_write_them() {
     assert_eq!(*floats, Float64Array::from(vec![21.5, -0.25, 7.0, 1234.0]));
     let switches = read_text(DataType::Boolean, &[b"ON", b"off", b"true", b"FALSE", b"1", b"0", b"On\n"]);
     assert_eq!(*switches, BooleanArray::from(vec![true, false, true, false, true, false, true]));
-    // No digit of a text is taken away.
+    // A STRING column keeps leading zeros and white space.
     assert_eq!(*read_text(DataType::String, &[b" 007\n"]), StringArray::from(vec![" 007\n"]));
 }
 
 #[test]
-fn text_that_is_no_value_of_the_column_says_what_was_expected() {
+fn invalid_text_reports_what_was_expected() {
     for (ty, payload, says) in [
-        (DataType::Int32, &b"21.5"[..], "expected a whole number from -2147483648 to 2147483647 as text, found `21.5`"),
+        (DataType::Int32, &b"21.5"[..], "expected an integer from -2147483648 to 2147483647 as text, found `21.5`"),
         (DataType::Float64, b"21,5", "expected a number as text, found `21,5`"),
         (DataType::Boolean, b"open", "expected ON, OFF, true, false, 1 or 0, found `open`"),
         (
             DataType::Int32,
             &[0, 0, 4, 210],
-            "expected a whole number from -2147483648 to 2147483647 as text, found 4 bytes 0x000004d2; 'raw.encoding' = \
-             'binary' reads binary numbers",
+            "expected an integer from -2147483648 to 2147483647 as text, found 4 bytes 0x000004d2; \
+             'raw.encoding' = 'binary' reads binary numbers",
         ),
     ] {
         let mut decoder = decoder(&written_out(), &table(ty, true)).unwrap();
@@ -128,7 +128,7 @@ fn text_that_is_no_value_of_the_column_says_what_was_expected() {
 }
 
 #[test]
-fn digits_that_are_read_as_a_binary_number_are_told() {
+fn digits_read_as_a_binary_number_log_a_warning() {
     let warning = |ty: DataType, payload: &[u8]| {
         let mut column = Column::new(&Field::new("x", ty, true)).unwrap();
         Raw { big_endian: true, text: false, suspects_text: true }.binary(&mut column, payload).unwrap();

@@ -1,4 +1,4 @@
-//! Which unit a number has, what an option changes, and which words a refusal has.
+//! Tests how a number's time unit is inferred, what the options change, and the wording of errors.
 
 use super::*;
 
@@ -17,7 +17,7 @@ fn shown(spelling: &Spelling, text: &str) -> Result<String, Doubt> {
 }
 
 #[test]
-fn the_size_of_a_number_tells_its_unit_where_only_one_is_possible() {
+fn magnitude_determines_the_unit_when_unambiguous() {
     for (text, expected) in [
         ("1705314225", Ok("2024-01-15 10:23:45")),
         ("1705314225.5", Ok("2024-01-15 10:23:45.5")),
@@ -26,7 +26,7 @@ fn the_size_of_a_number_tells_its_unit_where_only_one_is_possible() {
         ("1705314225273.9", Ok("2024-01-15 10:23:45.273")),
         ("1529507596945104", Ok("2018-06-20 15:13:16.945")),
         ("1529507596945104999", Ok("2018-06-20 15:13:16.945")),
-        // Made-up times, birthdays and "never": milliseconds as ever.
+        // Test data, birthdays and "never" are read as milliseconds.
         ("0", Ok("1970-01-01 00:00:00")),
         ("1000", Ok("1970-01-01 00:00:01")),
         ("259200000", Ok("1970-01-04 00:00:00")),
@@ -34,7 +34,7 @@ fn the_size_of_a_number_tells_its_unit_where_only_one_is_possible() {
         ("-315619200000", Ok("1960-01-01 00:00:00")),
         ("157766400000", Ok("1975-01-01 00:00:00")),
         ("253402300799999", Ok("9999-12-31 23:59:59.999")),
-        // Digits of a calendar.
+        // Digits that form a calendar date.
         ("20260314070000", Ok("2026-03-14 07:00:00")),
         ("20260314", Err(Doubt::Unit)),
         ("202603140700", Err(Doubt::Unit)),
@@ -46,7 +46,7 @@ fn the_size_of_a_number_tells_its_unit_where_only_one_is_possible() {
         // Seconds of the nineties, or milliseconds of January 1970.
         ("700000000", Err(Doubt::Unit)),
         ("-700000000", Err(Doubt::Unit)),
-        // A day of a spreadsheet.
+        // A spreadsheet's day number.
         ("46095.2916666667", Err(Doubt::Unit)),
         // Microseconds of the year 2200, or nanoseconds of 1970.
         ("7258118400000000", Err(Doubt::Unit)),
@@ -58,7 +58,7 @@ fn the_size_of_a_number_tells_its_unit_where_only_one_is_possible() {
 }
 
 #[test]
-fn an_option_says_the_unit_of_every_number() {
+fn option_sets_the_unit_of_every_number() {
     for (unit, text) in [
         (EpochUnit::Seconds, "700000000.25"),
         (EpochUnit::Millis, "700000000250"),
@@ -73,7 +73,7 @@ fn an_option_says_the_unit_of_every_number() {
 }
 
 #[test]
-fn the_first_look_at_a_number_agrees_with_the_second() {
+fn fast_path_for_numbers_agrees_with_the_slow_path() {
     let spelling = by(None, None);
     let mut number = 1i64;
     while number < i64::MAX / 3 {
@@ -113,11 +113,11 @@ fn a_refusal_names_the_option_that_would_help() {
     let words = |spelling: &Spelling, ty: &DataType, text: &str| spelling.expected(ty, text.as_bytes()).into_owned();
     assert_eq!(
         words(&unknown, &time, "01/02/2026 07:00"),
-        "a date whose day and month are told apart by 'json.date-order' = 'day-first' or 'month-first'"
+        "a date whose order of day and month is set by 'json.date-order' = 'day-first' or 'month-first'"
     );
     assert_eq!(
         words(&unknown, &time, "700000000"),
-        "a number whose unit is told by 'json.epoch-unit' = 's', 'ms', 'us' or 'ns'"
+        "a number whose unit is set by 'json.epoch-unit' = 's', 'ms', 'us' or 'ns'"
     );
     assert!(
         words(&unknown, &time, "2026031407")
@@ -126,7 +126,7 @@ fn a_refusal_names_the_option_that_would_help() {
     assert!(words(&unknown, &time, "41610.875").contains("the number that a spreadsheet has"));
     assert_eq!(
         words(&by(Some(DateOrder::MonthFirst), None), &DataType::Date, "14/03/2026"),
-        "a date with its month first, as 'json.date-order' says"
+        "a date with its month first, as 'json.date-order' specifies"
     );
     assert_eq!(words(&unknown, &time, "soon"), "a timestamp");
     assert_eq!(words(&unknown, &DataType::Int32, "01/02/2026"), scalar::expected(&DataType::Int32));
@@ -134,7 +134,7 @@ fn a_refusal_names_the_option_that_would_help() {
 }
 
 #[test]
-fn what_no_option_reaches_is_in_milliseconds() {
-    // The time of a file that a device without a clock has written.
+fn numbers_without_format_options_are_milliseconds() {
+    // The modification time of a file written by a device without a clock.
     assert_eq!(shown(&Spelling::default(), "1300000000").as_deref(), Ok("1970-01-16 01:06:40"));
 }

@@ -1,4 +1,4 @@
-//! Against a server of the test's own on loopback: what it is asked, and what becomes of its answers.
+//! Tests the client against a mock registry on loopback: its requests, and its handling of responses.
 
 use super::*;
 use crate::secrets::Secrets;
@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 
 const OPEN: Guard = Guard { denies_private: false };
 
-/// Answers with what `answer` says to `METHOD path body`; keeps the requests.
+/// A mock registry that responds with the result of `answer` for `METHOD path body`, and records the requests.
 struct Server {
     url: String,
     heard: Arc<Mutex<Vec<String>>>,
@@ -21,7 +21,7 @@ fn serve(answer: impl Fn(&str, usize) -> (u16, String) + Send + 'static) -> Serv
     let url = format!("http://{}", listener.local_addr().expect("bound"));
     let heard = Arc::new(Mutex::new(Vec::new()));
     let log = heard.clone();
-    // It ends with the process.
+    // This thread runs until the process exits.
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let Some(request) = request(&stream) else { continue };
@@ -39,7 +39,7 @@ fn serve(answer: impl Fn(&str, usize) -> (u16, String) + Send + 'static) -> Serv
     Server { url, heard }
 }
 
-/// First line, credentials, body.
+/// Reads a request, and returns its first line, credentials and body.
 fn request(stream: &TcpStream) -> Option<String> {
     let mut reader = BufReader::new(stream);
     let mut first = String::new();
@@ -70,7 +70,7 @@ fn options(url: &str, auth: RegistryAuth) -> AvroConfluent {
     AvroConfluent { avro, url: url.into(), subject: Some("a/b-value".into()), auth }
 }
 
-/// It does not wait between attempts for an id.
+/// Opens a client that does not pause between retries for an unknown id.
 fn open(url: &str) -> Result<Http> {
     Http::open(&options(url, RegistryAuth::None), &place(), OPEN).map(|http| Http { pause: |_| {}, ..http })
 }
@@ -103,7 +103,7 @@ fn schemas_are_fetched_and_registered() {
 }
 
 #[test]
-fn schema_that_another_instance_has_had_first_is_waited_for() {
+fn schema_not_yet_replicated_is_waited_for() {
     let server = serve(|request, count| match (request, count) {
         ("GET /schemas/ids/1", ..5) => (404, r#"{"error_code":40403,"message":"Schema not found"}"#.into()),
         ("GET /schemas/ids/1", _) => (200, r#"{"schema":"\"int\""}"#.into()),
@@ -115,7 +115,7 @@ fn schema_that_another_instance_has_had_first_is_waited_for() {
 }
 
 #[test]
-fn one_that_is_down_is_named_when_the_job_starts() {
+fn unreachable_registry_is_named_at_job_start() {
     let gone = Nobody::here();
     let error = open(&format!("http://{}", gone.address)).err().expect("nobody is there");
     assert_eq!(error.code, Code::Unavailable);
@@ -124,7 +124,7 @@ fn one_that_is_down_is_named_when_the_job_starts() {
 }
 
 #[test]
-fn one_that_nobody_may_reach_is_not_asked() {
+fn denied_registry_address_is_not_contacted() {
     let server = serve(|_, _| (200, "[]".into()));
     let closed = Guard { denies_private: true };
     let by_name = server.url.replace("127.0.0.1", "localhost");
@@ -137,7 +137,7 @@ fn one_that_nobody_may_reach_is_not_asked() {
 }
 
 #[test]
-fn trouble_is_asked_again_and_then_told() {
+fn server_errors_are_retried_and_then_reported() {
     let server = serve(|request, count| match (request, count) {
         ("GET /schemas/types", _) => (200, "[]".into()),
         ("GET /schemas/ids/1", 2 | 3) => (503, "not yet".into()),
@@ -153,7 +153,7 @@ fn trouble_is_asked_again_and_then_told() {
 }
 
 #[test]
-fn credentials_come_from_secrets_and_are_told_when_refused() {
+fn credentials_come_from_secrets_and_rejection_is_reported() {
     let server = serve(|request, _| match request.contains("[Basic dTpw]") {
         true => (200, "[]".into()),
         false => (401, "{}".into()),

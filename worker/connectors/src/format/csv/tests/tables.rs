@@ -1,4 +1,4 @@
-//! Several tables in one file, and what stands around their headers.
+//! Tests files with several tables, and the lines around their headers.
 
 use super::*;
 
@@ -31,7 +31,7 @@ fn columns_follow_the_newest_header() {
             assert_eq!(rows(&options, &readings(), format!("{first}{rest}")), [one, two], "{what}");
         }
     }
-    // A part of a file that begins with rows may be followed by one with a header.
+    // A file may begin with rows and have a header later.
     let headless = "2026-03-14 06:59:00,Inlet,21.5\nvalue,ts,name\n1234.25,2026-03-14 07:00:00,Outlet\n";
     assert_eq!(rows(&open(), &readings(), headless), ROWS);
 }
@@ -54,7 +54,7 @@ fn a_header_without_a_column_gives_it_no_other_values() {
     assert_eq!(found.len(), 4, "{found:?}");
     assert!(found[0].starts_with("! line 4: column \"value\": missing"), "{found:?}");
     assert_eq!(found[1..], [ROWS[0], "2026-03-14T07:00:00|Outlet|NULL", "2026-03-14T08:00:00|Outlet|8.0"]);
-    // None of the columns.
+    // This header has none of the table's columns.
     let text = "ts,name,value\n2026-03-14 06:59:00,Inlet,21.5\n\nerror,reference\nnot all was found,897\n";
     let error = refusal(&lenient(with_header()), &readings(), text);
     assert!(error.contains("missing in the header above this row, which is error,reference"), "{error}");
@@ -75,14 +75,14 @@ fn what_only_resembles_a_header_is_a_bad_row() {
         assert!(refusal(&with_header(), &readings(), &text).starts_with("line 3: "), "{bad}");
         let found = rows(&lenient(with_header()), &readings(), &text);
         assert_eq!(found.last().map(String::as_str), Some(ROWS[1]), "{bad}: {found:?}");
-        // Nor is it a title of the table below.
+        // The bad line must not be taken for a title of the next table either.
         let text = format!("ts,name,value\n2026-03-14 06:59:00,Inlet,21.5\n{bad}\nvalue,ts,name\n");
         assert!(refusal(&with_header(), &readings(), &text).starts_with("line 3: "), "{bad}");
     }
 }
 
 #[test]
-fn in_a_table_of_texts_only_all_names_make_a_header() {
+fn all_string_table_needs_all_names_for_a_header() {
     let schema = table(&[("name", DataType::String), ("city", DataType::String)]);
     let text = "name,city\nnora,celle\ncity,since,name\nulm,2026,ada\nname,since,city\ncity,2027,bonn\n";
     for options in [open(), with_header()] {
@@ -97,13 +97,13 @@ fn a_title_that_could_be_a_row_hides_no_header() {
     for options in [open(), with_header()] {
         assert_eq!(rows(&options, &schema, text), ["1|1.0|21.5", "2|1.0|22.5"], "header {}", options.header);
     }
-    // What looks like the rows below is a row of a file that begins without a header.
+    // A first line that looks like the later rows is a row of a file that begins without a header.
     let text = "7;1;20,5\nNo;Temp;Day\n1;21,5;1\n";
     assert_eq!(rows(&open(), &schema, text), ["7|1.0|20.5", "1|1.0|21.5"]);
 }
 
 #[test]
-fn the_four_lines_above_the_rows_of_a_logger_are_none() {
+fn four_header_lines_of_a_logger_are_not_rows() {
     let schema = table(&[
         ("TIMESTAMP", DataType::Timestamp(Unit::Milli)),
         ("RECORD", DataType::Int64),
@@ -122,7 +122,7 @@ fn the_four_lines_above_the_rows_of_a_logger_are_none() {
     };
     assert_eq!(rows(&options(None), &schema, &text), expected("NaN"));
     assert_eq!(rows(&options(Some("NaN")), &schema, &text), expected("NULL"));
-    // While the file grows, its lines are told one by one.
+    // While the file grows, its lines are classified one by one.
     let mut decoder = decoder(&Format::Csv(options(Some("NaN"))), &schema).expect("columns of text");
     let lines: Vec<&str> = text.split_inclusive('\n').collect();
     let head: String = lines[..2].concat();

@@ -1,4 +1,4 @@
-//! Changes as rows of a changelog: what Debezium writes, what is refused, and that nothing half-read stays.
+//! Tests decoding Debezium's change events: what is accepted, what is rejected, and that no partial row remains.
 
 use crate::format::decode::{Decoder, Nulled, Stop};
 use crate::format::encode::encoder;
@@ -59,7 +59,7 @@ fn operations_become_rows_of_a_changelog() {
 }
 
 #[test]
-fn the_schema_beside_the_payload_is_passed_over() {
+fn schema_beside_the_payload_is_skipped() {
     let mut decoder = reader(OnError::Fail, true);
     let message = format!(r#"{{"schema":{{"type":"struct","fields":[{{"op":"x"}}]}},"payload":{UPDATE}}}"#);
     assert_eq!(read(decoder.as_mut(), &message), Ok(2));
@@ -75,11 +75,11 @@ fn the_schema_beside_the_payload_is_passed_over() {
 fn what_is_no_change_is_refused_with_its_field_and_leaves_nothing() {
     let mut decoder = reader(OnError::Skip, false);
     for (message, column, says) in [
-        (r#"{"before":{"id":1},"after":{"id":"x"},"op":"u"}"#, Some("after.id"), "expected a whole number"),
+        (r#"{"before":{"id":1},"after":{"id":"x"},"op":"u"}"#, Some("after.id"), "expected an integer"),
         (r#"{"before":{"id":1},"after":{"id":2,"tags":[1,"a"]},"op":"u"}"#, Some("after.tags[1]"), "found \"a\""),
         (r#"{"before":null,"after":{"id":1},"op":"u"}"#, Some("before"), "REPLICA IDENTITY FULL"),
-        (r#"{"before":{"id":1},"op":"u"}"#, Some("after"), "brings a row"),
-        (r#"{"after":{"id":1},"op":"d"}"#, Some("before"), "takes a row away"),
+        (r#"{"before":{"id":1},"op":"u"}"#, Some("after"), "adds a row"),
+        (r#"{"after":{"id":1},"op":"d"}"#, Some("before"), "retracts a row"),
         (r#"{"after":{"name":"a"},"op":"c"}"#, Some("after.id"), "NOT NULL"),
         (r#"{"after":{"id":1},"op":"t"}"#, Some("op"), "found 't', expected 'c', 'r', 'u' or 'd'"),
         (r#"{"after":{"id":1},"op":7}"#, Some("op"), "expected a string"),
@@ -100,7 +100,7 @@ fn what_is_no_change_is_refused_with_its_field_and_leaves_nothing() {
 }
 
 #[test]
-fn lines_of_a_file_are_messages_and_a_bad_one_is_told_by_its_line() {
+fn file_lines_are_messages_and_errors_have_line_numbers() {
     let mut decoder = reader(OnError::Skip, false);
     let file = "{\"op\":\"c\",\"after\":{\"id\":1}}\n\n{\"op\":\"c\"}\r\n{\"op\":\"d\",\"before\":{\"id\":1}}";
     let first = decoder.decode(file.as_bytes(), true);
@@ -120,7 +120,7 @@ fn with_ignored_errors_a_bad_field_is_null_and_counted() {
     assert_eq!((nulled.fields, nulled.first.unwrap().column.as_deref()), (2, Some("before.tags")));
 }
 
-/// The table that a changelog adds up to: rows with their counts.
+/// Applies a changelog batch to a materialized table of rows and their counts.
 fn fold(table: &mut BTreeMap<(i64, String), i64>, batch: &RecordBatch) {
     let (ids, names) = (batch.column(0).as_primitive::<Int64Type>(), batch.column(1).as_string::<i32>());
     for (row, op) in batch.column(3).as_primitive::<Int8Type>().values().iter().enumerate() {
@@ -134,7 +134,7 @@ fn fold(table: &mut BTreeMap<(i64, String), i64>, batch: &RecordBatch) {
 }
 
 proptest! {
-    /// What is written for a changelog adds up to the same table when it is read back.
+    /// A written changelog materializes to the same table when it is read back.
     #[test]
     fn a_changelog_that_is_written_reads_back_to_the_same_table(
         changes in proptest::collection::vec((0i64..8, "[a-z\"\\\\é]{0,6}", 0u8..4), 0..60)
@@ -168,7 +168,7 @@ proptest! {
         prop_assert_eq!(first, again);
     }
 
-    /// Cut and flipped messages leave whole rows only.
+    /// Truncated and corrupted messages leave only complete rows.
     #[test]
     fn a_poisoned_message_never_panics_and_leaves_whole_rows(at in 0usize..300, with in any::<u8>(), cut in 0usize..300) {
         let mut bytes = UPDATE.as_bytes().to_vec();
@@ -187,7 +187,7 @@ proptest! {
     }
 }
 
-/// Columns of times and a decimal, as text of the values in `after`.
+/// Decodes `after` into columns of times and a decimal, and returns the values as text.
 fn times(options: connector::Spelling, schema: Option<&str>, after: &str) -> Result<String, String> {
     let types = [
         ("ts", DataType::Timestamp(Unit::Micro)),
@@ -215,7 +215,7 @@ fn times(options: connector::Spelling, schema: Option<&str>, after: &str) -> Res
 }
 
 #[test]
-fn the_schema_tells_what_numbers_of_times_and_bytes_of_decimals_mean() {
+fn schema_defines_time_units_and_decimal_encoding() {
     const PRECISE: &str = r#"{"field":"ts","type":"int64","name":"io.debezium.time.MicroTimestamp"},
         {"field":"day","type":"int32","name":"io.debezium.time.Date"},
         {"field":"clock","type":"int64","name":"io.debezium.time.MicroTime"},
@@ -233,12 +233,12 @@ fn the_schema_tells_what_numbers_of_times_and_bytes_of_decimals_mean() {
     ] {
         assert_eq!(times(unknown, Some(schema), after).as_deref(), Ok(expected), "{after}");
     }
-    // Birthdays and "never" too, which no size tells.
+    // The schema also resolves birthdays and "never", whose unit cannot be inferred from their magnitude.
     let old = times(unknown, Some(PRECISE), r#"{"ts":-1000000}"#).unwrap();
     assert!(old.starts_with(r#"{"ts":"1969-12-31 23:59:59.000000""#), "{old}");
 }
 
-/// One column of `ty`, whose schema is `schema`, as JSON of the value that is read.
+/// Decodes `value` into one column of type `ty` with the Connect schema `schema`, and returns it as JSON.
 fn one(ty: DataType, schema: &str, value: &str) -> Result<String, String> {
     let columns = Schema::new(vec![Field::new("c", ty, true)]);
     let format = format(OnError::Fail, true);
@@ -274,7 +274,7 @@ fn each_logical_type_is_read_into_each_column_that_can_hold_it() {
         (Decimal { precision: 10, scale: 1 }, DECIMAL, r#""AgA=""#, "5.1"),
         (Int64, DECIMAL, r#""ZA==""#, "1"),
         (Bytes, DECIMAL, r#""AgA=""#, r#""AgA=""#),
-        // 'decimal.format' = 'NUMERIC': these digits would be base64, too.
+        // With 'decimal.format' = 'NUMERIC' a decimal is a JSON number, although its digits would also be valid base64.
         (Text, DECIMAL, "1234", r#""1234""#),
         (Decimal { precision: 10, scale: 2 }, DECIMAL, "1234", "1234.00"),
         (Text, DECIMAL, "null", "null"),
@@ -298,7 +298,7 @@ fn each_logical_type_is_read_into_each_column_that_can_hold_it() {
     }
     for (ty, schema, value, expected) in [
         (Text, DECIMAL, r#""5.12""#, "expected a decimal in base64"),
-        (Int64, DECIMAL, r#""AgA=""#, "expected a whole number"),
+        (Int64, DECIMAL, r#""AgA=""#, "expected an integer"),
         (Date, MICROS, "1529507596945000", "expected a date"),
         (Float64, VARIABLE, r#"{"scale":3}"#, "expected a number"),
     ] {

@@ -1,4 +1,4 @@
-//! Documents against the same rows as lines, at any cut of the input and begun anew at any position.
+//! Compares JSON documents with the same rows as lines, with the input cut and the decoder restarted at any position.
 
 use super::*;
 use crate::format::Decoder;
@@ -11,7 +11,7 @@ use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
 #[test]
-fn the_head_of_a_file_tells_whether_its_rows_are_lines() {
+fn file_head_shows_whether_rows_are_lines() {
     let long = format!("[{}", "{\"a\":1},".repeat(100));
     for (head, whole, last, expected) in [
         ("{\"a\":1}\n{\"a\":2}\n", true, true, Some(false)),
@@ -23,7 +23,7 @@ fn the_head_of_a_file_tells_whether_its_rows_are_lines() {
         ("[{\"a\":1},\n{\"a\":2},\n{\"a", false, true, Some(true)),
         ("{\n  \"a\": 1\n}\n{\n  \"a\": 2\n}", true, true, Some(true)),
         ("{\n  \"a\": x\n}\n", true, true, Some(true)),
-        // Cut off.
+        // A truncated array.
         ("[{\"a\":1},\n{\"a\":2},", true, true, Some(true)),
         // One line that is longer than the head.
         (&long, false, false, None),
@@ -53,7 +53,7 @@ fn decoder(form: Form, on_error: OnError) -> JsonDecoder {
     decoder
 }
 
-/// Rows, errors with their lines, and how many line ends were passed.
+/// Decodes `text`, and returns the rows, the errors with their lines, and the number of line ends consumed.
 fn read(text: &str, form: Form, on_error: OnError, rng: &mut SmallRng) -> (Vec<RecordBatch>, Vec<String>, u64) {
     let mut reader = decoder(form, on_error);
     let (mut batches, mut errors, mut at, mut end, mut lines) = (vec![], vec![], 0, 0, 0);
@@ -66,7 +66,7 @@ fn read(text: &str, form: Form, on_error: OnError, rng: &mut SmallRng) -> (Vec<R
         at += decoded.consumed;
         lines += decoded.lines;
         if rng.random_bool(0.2) {
-            // As behind a restore.
+            // Continue with a new decoder, as after a restore.
             batches.push(reader.take().expect("columns"));
             reader = decoder(form, on_error);
         }
@@ -118,7 +118,7 @@ fn a_document_has_the_rows_that_its_objects_have_as_lines() {
 }
 
 #[test]
-fn a_bad_row_of_a_document_is_told_and_the_others_stay() {
+fn bad_row_of_a_document_is_reported_and_others_are_read() {
     for seed in 0..50 {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut told = |text: &str, form: Form| {
@@ -126,7 +126,7 @@ fn a_bad_row_of_a_document_is_told_and_the_others_stay() {
             (batches.iter().map(RecordBatch::num_rows).sum::<usize>(), errors)
         };
         let typed = "[\n  {\n    \"n\": 1\n  },\n  {\n    \"n\": \"x\"\n  },\n  {\n    \"n\": 3\n  }\n]\n";
-        let error = "5: column \"n\": expected a whole number of at most 64 bits, found \"x\"".to_owned();
+        let error = "5: column \"n\": expected an integer of at most 64 bits, found \"x\"".to_owned();
         assert_eq!(told(typed, Form::Items), (2, vec![error]));
         let broken = "[{\"n\": 1},\n{\"n\" 2},\n{\"n\": 3}]";
         assert_eq!(told(broken, Form::Items), (2, vec!["2: expected a colon after the key, found 2".to_owned()]));

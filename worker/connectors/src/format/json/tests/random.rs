@@ -1,9 +1,9 @@
-//! The decoder against serde_json: random objects, damaged lines, and random cuts of the input.
+//! Compares the decoder with serde_json on random objects, damaged lines, and input cut at random positions.
 
 use super::*;
 use serde_json::Map;
 
-/// The same view of what serde_json read.
+/// Converts a value that serde_json read into the form that the decoder's output is compared in.
 fn wanted(ty: &DataType, value: Option<&Value>) -> Value {
     match (ty, value) {
         (_, None | Some(Value::Null)) => Value::Null,
@@ -26,7 +26,7 @@ fn string(rng: &mut SmallRng) -> String {
     (0..rng.random_range(0..30)).map(|_| alphabet[rng.random_range(0..alphabet.len())]).collect()
 }
 
-/// A value of the type and, now and then, NULL.
+/// A random value of the type, occasionally NULL.
 fn random(ty: &DataType, rng: &mut SmallRng) -> Value {
     if rng.random_bool(0.1) {
         return Value::Null;
@@ -104,7 +104,7 @@ fn random_objects_are_read_as_serde_json_reads_them_at_any_cut() {
             let line = if rng.random_bool(0.2) { format!("{row:#}").replace('\n', " ") } else { row.to_string() };
             text += &line;
             text += ["\n", "\r\n", " \n\n", "\n  \n"][rng.random_range(0..4)];
-            // What was written, not what serde_json reads again: it may miss a double by its last bit.
+            // Expect the value that was written, not the one that serde_json reads back: it may misread the last bit of a double.
             assert!(serde_json::from_str::<Value>(&line).is_ok());
             rows.push(row);
         }
@@ -158,13 +158,13 @@ fn damaged_lines_agree_with_serde_json_and_leave_nothing_behind() {
         decoder.on_error = on_error;
         let (batch, errors) = decode_all(&mut decoder, &input);
         batch.columns().iter().for_each(|column| column.to_data().validate_full().unwrap());
-        // Not JSON is always refused; JSON may still have another type than the column.
-        // A comma between two lines is passed over.
+        // Invalid JSON is always rejected; valid JSON may still have another type than the column. A comma between two
+        // lines is skipped.
         let outer = |byte: &u8| b" ,".contains(byte);
         let start = line.iter().position(|byte| !outer(byte)).unwrap_or(0);
         let end = line.iter().rposition(|byte| !outer(byte)).map_or(line.len(), |at| at + 1);
         let parsed = serde_json::from_slice::<Map<String, Value>>(&line[start..end]);
-        // serde_json refuses numbers that no double holds, which are JSON all the same, unless something else is wrong.
+        // serde_json rejects numbers outside a double's range, although they are valid JSON unless something else is wrong.
         let too_large = parsed.as_ref().is_err_and(|error| error.to_string().contains("out of range"));
         if parsed.is_err() && !blank && !(too_large && on_error == OnError::Null) {
             assert_eq!(errors.len(), 1, "seed {seed}: {}", String::from_utf8_lossy(&line));
