@@ -1,6 +1,5 @@
 //! The stable interface that users' scripts rely on: every flag, `SET` option, table option, exit code and JSON field
-//! that the manual names, each
-//! used as a user does. A script that was written against this release keeps working.
+//! that the manual names, each used as a user does. A script that was written against this release keeps working.
 //!
 //! The rest is tested elsewhere:
 //!

@@ -1,7 +1,7 @@
 //! Encodes batches for the network as Arrow IPC record batch messages without their schema, which both sides know from the plan.
 //!
-//! Encoding copies each batch once, into its body. Decoding copies only unaligned buffers, and
-//! trusts nothing: counts, lengths and sizes are checked before Arrow sees them, since Arrow asserts some of them.
+//! Encoding copies each batch once, into its body. Decoding copies only unaligned buffers, and trusts nothing: counts,
+//! lengths and sizes are checked before Arrow sees them, since Arrow asserts some of them.
 
 use crate::error::{Code, Context, Error, Result};
 use arrow_array::RecordBatch;

@@ -21,8 +21,7 @@ pub struct Options {
     /// Extra broker properties; they override those set here.
     pub properties: Vec<(&'static str, String)>,
     /// Extra JVM options, which override the defaults. By default the broker starts fast and stays small: for a
-    /// measurement, give it
-    /// `-Xmx1g`, `-XX:TieredStopAtLevel=4`, `-XX:-UseSerialGC`, `-XX:+UseParallelGC`.
+    /// measurement, give it `-Xmx1g`, `-XX:TieredStopAtLevel=4`, `-XX:-UseSerialGC`, `-XX:+UseParallelGC`.
     pub java: Vec<&'static str>,
 }
 
