@@ -38,30 +38,30 @@ const PARTS: &[(&str, &str, Here)] = &[
         "CREATE FUNCTION",
         "CREATE FUNCTION fahrenheit AS 'functions.wasm'; SELECT fahrenheit(v) FROM t;",
         Differs(
-            "modules of [WebAssembly](functions.md) in place of classes in Java, Scala and Python: they run in a sandbox on the smallest gateway",
+            "takes [WebAssembly modules](functions.md) instead of Java, Scala or Python classes; they run sandboxed, even on the smallest gateway",
         ),
     ),
     (
         "CREATE CATALOG, DATABASE, USE",
         "USE CATALOG c;",
-        Missing("USE is not supported", "all objects live as long as the job"),
+        Missing("USE is not supported", "all objects last as long as the job"),
     ),
     (
         "ALTER",
         "ALTER TABLE t RENAME TO u;",
-        Missing("ALTER is not supported", "declare it otherwise; `efctl submit --replace` changes a job"),
+        Missing("ALTER is not supported", "edit the declaration and update the job with `efctl submit --replace`"),
     ),
     (
         "DESCRIBE, SHOW TABLES, VIEWS, MODELS, FUNCTIONS",
         "DESCRIBE t; SHOW TABLES; SELECT k FROM t;",
-        Differs("`efctl` says it beside the result, as it says warnings"),
+        Differs("`efctl` prints the answer like a warning, separately from the query result"),
     ),
-    ("EXPLAIN", "EXPLAIN SELECT k FROM t;", Missing("use `efctl explain FILE`", "`efctl explain FILE`")),
+    ("EXPLAIN", "EXPLAIN SELECT k FROM t;", Missing("use `efctl explain FILE`", "use `efctl explain FILE`")),
     ("INSERT INTO, statement sets", "BEGIN STATEMENT SET; INSERT INTO sink SELECT k, 1 FROM t; END;", Same),
     (
         "INSERT OVERWRITE, UPDATE, DELETE",
         "UPDATE t SET n = 1;",
-        Missing("UPDATE is not supported", "tables are streams here: write the change"),
+        Missing("UPDATE is not supported", "tables are streams, so write a changelog instead"),
     ),
     ("hint OPTIONS", "SELECT k FROM t /*+ OPTIONS('rows-per-second' = '5') */;", Same),
     ("hint STATE_TTL", "SELECT /*+ STATE_TTL('t' = '1 d', 'v' = '0 s') */ t.n FROM t JOIN v ON t.k = v.k;", Same),
@@ -69,7 +69,7 @@ const PARTS: &[(&str, &str, Here)] = &[
         "hint LOOKUP",
         "CREATE TABLE d (k STRING, room STRING) WITH ('connector' = 'http', 'url' = 'http://localhost/{k}', 'format' = 'json');
          SELECT /*+ LOOKUP('table' = 'd', 'timeout' = '10 s') */ t.k, room FROM t JOIN d FOR SYSTEM_TIME AS OF t.p ON t.k = d.k;",
-        Differs("lookups never hold a task up, and rows keep their order, whatever `async` and `output-mode` say"),
+        Differs("lookups never block a task and always preserve row order, regardless of `async` and `output-mode`"),
     ),
     (
         "TUMBLE, HOP, CUMULATE, SESSION",
@@ -88,12 +88,12 @@ const PARTS: &[(&str, &str, Here)] = &[
     ),
     ("GROUPING SETS, ROLLUP, CUBE", "SELECT k, n, COUNT(*) FROM t GROUP BY CUBE (k, n);", Same),
     (
-        "windows over results that are updated",
+        "windows over updating input",
         "SELECT COUNT(*) FROM TABLE(TUMBLE(TABLE updated, DESCRIPTOR(ts), INTERVAL '1' MINUTE)) GROUP BY window_start, window_end;",
-        Missing("", "windows first, then `GROUP BY`"),
+        Missing("", "apply the window first, then `GROUP BY`"),
     ),
     (
-        "OVER by rows and by time",
+        "OVER with ROWS or RANGE",
         "SELECT SUM(n) OVER (PARTITION BY k ORDER BY ts RANGE BETWEEN INTERVAL '1' HOUR PRECEDING AND CURRENT ROW) FROM t;",
         Same,
     ),
@@ -105,16 +105,16 @@ const PARTS: &[(&str, &str, Here)] = &[
     (
         "LEAD, NTILE with OVER",
         "SELECT LEAD(n) OVER (PARTITION BY k ORDER BY ts) FROM t;",
-        Missing("is not supported", "`LAG` in the row after. Flink has LEAD for batches only"),
+        Missing("is not supported", "use `LAG` on the following row. Flink supports LEAD only in batch mode"),
     ),
-    ("JOIN of two streams", "SELECT t.k FROM t LEFT JOIN v ON t.k = v.k AND t.n > v.n;", Same),
+    ("regular joins", "SELECT t.k FROM t LEFT JOIN v ON t.k = v.k AND t.n > v.n;", Same),
     (
-        "JOIN without equal columns",
+        "joins without an equality",
         "SELECT t.k FROM t JOIN v ON t.n > v.n;",
-        Missing("without an equal column", "a condition with `=`; with a table that ends any condition"),
+        Missing("without an equal column", "add a condition with `=`. If one input is bounded, any condition is allowed"),
     ),
     (
-        "JOIN within a time",
+        "interval joins",
         "SELECT t.k FROM t JOIN v ON t.k = v.k AND v.ts BETWEEN t.ts - INTERVAL '5' MINUTE AND t.ts;",
         Same,
     ),
@@ -127,7 +127,7 @@ const PARTS: &[(&str, &str, Here)] = &[
         "FOR SYSTEM_TIME AS OF processing time",
         "SELECT t.k FROM t JOIN v FOR SYSTEM_TIME AS OF t.p ON t.n > v.n;",
         Differs(
-            "also with a small table that the job reads, which Flink refuses: [rules that change](sql.md#rules-that-change)",
+            "also accepts a small source table, which Flink rejects; see [broadcast joins](sql.md#rules-that-change)",
         ),
     ),
     ("IN, EXISTS and their negations", "SELECT k FROM t WHERE NOT EXISTS (SELECT 1 FROM v WHERE v.k = t.k);", Same),
@@ -140,13 +140,13 @@ const PARTS: &[(&str, &str, Here)] = &[
     ("ORDER BY time", "SELECT k FROM t ORDER BY ts;", Same),
     ("ORDER BY … LIMIT, OFFSET, FETCH", "SELECT k FROM t ORDER BY n OFFSET 2 ROWS FETCH NEXT 3 ROWS ONLY;", Same),
     (
-        "ORDER BY others without LIMIT",
+        "ORDER BY non-time columns without LIMIT",
         "SELECT k FROM t ORDER BY k;",
-        Missing("ORDER BY without LIMIT", "rows come as event time passes; sort what was written"),
+        Missing("ORDER BY without LIMIT", "rows are emitted as event time advances, so sort the output afterwards"),
     ),
     ("TO_CHANGELOG, FROM_CHANGELOG", "SELECT * FROM TO_CHANGELOG(input => TABLE updated);", Same),
     (
-        "first rows: ROW_NUMBER … WHERE n <= 3",
+        "Top-N: ROW_NUMBER … WHERE n <= 3",
         "SELECT k FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY n DESC) AS r FROM t) WHERE r <= 3;",
         Same,
     ),
@@ -165,7 +165,7 @@ const PARTS: &[(&str, &str, Here)] = &[
     (
         "ML_PREDICT, ML_EVALUATE",
         "CREATE MODEL m INPUT (v DOUBLE) OUTPUT (s DOUBLE) WITH ('provider' = 'onnx', 'path' = 'm.onnx'); SELECT s FROM TABLE(ML_PREDICT(TABLE t, MODEL m, DESCRIPTOR(v)));",
-        Differs("[models](models.md) of ONNX, which run in the job"),
+        Differs("use ONNX [models](models.md), which run inside the job"),
     ),
 ];
 
@@ -176,7 +176,7 @@ fn line(part: &str, here: &Here) -> String {
     let here = match here {
         Same => "as in Flink".into(),
         Differs(what) => (*what).to_string(),
-        Missing(_, instead) => format!("not there: {instead}"),
+        Missing(_, instead) => format!("not supported: {instead}"),
     };
     format!("| {part} | {here} |\n")
 }

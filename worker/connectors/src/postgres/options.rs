@@ -9,76 +9,75 @@ use ef_proto::secret::Template;
 const URL: Opt = Opt::new(
     "url",
     "an address like 'postgresql://host:5432/database'",
-    "The server and its database. With `?sslmode=verify-full` the connection is encrypted.",
+    "URL of the server and database. `?sslmode=verify-full` enables TLS.",
 );
 const TABLE: Opt =
-    Opt::new("table-name", "a name like 'readings' or 'plant.readings'", "The name of the table; case is preserved.");
-const USERNAME: Opt = Opt::new("username", "a name", "The role that reads and writes.");
-const PASSWORD: Opt = Opt::new("password", "'${secret:name}'", "Its password.");
+    Opt::new("table-name", "a name like 'readings' or 'plant.readings'", "Name of the table, used exactly as written.");
+const USERNAME: Opt = Opt::new("username", "a name", "The role used for reading and writing.");
+const PASSWORD: Opt = Opt::new("password", "'${secret:name}'", "The role's password.");
 const CA: Opt = Opt::new(
     "tls.ca.pem",
     "PEM text",
-    "The certificates against which the server's is verified; by default the system's.",
+    "CA certificates for verifying the server. Defaults to the system's root certificates.",
 );
 const CONNECT: Opt =
     Opt::new("connect.timeout", "a duration like '5 s'", "Timeout for establishing a connection.").or("10 s");
 const COMMAND: Opt =
-    Opt::new("command.timeout", "a duration like '30 s'", "Timeout for a server that does not respond.").or("60 s");
-const DRIVER: Opt = Opt::new("driver", "anything", "Ignored; accepted because tables of Flink may have it.");
+    Opt::new("command.timeout", "a duration like '30 s'", "Timeout for a response from the server.").or("60 s");
+const DRIVER: Opt = Opt::new("driver", "anything", "Ignored; accepted for Flink compatibility.");
 const FLUSH_ROWS: Opt = Opt::new(
     "sink.buffer-flush.max-rows",
     "an integer greater than 0",
-    "Buffered rows are written when there are this many.",
+    "Maximum number of rows per batch.",
 )
 .or("5000");
 const FLUSH_BYTES: Opt = Opt::new(
     "sink.buffer-flush.max-bytes",
     "a size like '1 mb'",
-    "Buffered rows are written when they reach this size.",
+    "Maximum size of a batch.",
 )
 .or("1 mb");
 const FLUSH_MS: Opt = Opt::new(
     "sink.buffer-flush.interval",
     "a duration like '1 s'",
-    "Buffered rows are written after this time. With 0, only the other limits and checkpoints apply.",
+    "Maximum time before a batch is flushed. With 0, only the other limits and checkpoints flush it.",
 )
 .or("1 s");
 const GUARANTEE: Opt = Opt::new(
     "sink.delivery-guarantee",
     "'at-least-once' or 'exactly-once'",
-    "With `exactly-once` rows are written when their checkpoint has completed, in one transaction with a \
-     commit mark.",
+    "With `exactly-once`, rows are written after their checkpoint completes, in one transaction with a commit marker.",
 )
 .or("at-least-once");
 const MARKS: Opt = Opt::new(
     "sink.marks-table",
     "the name of a table",
-    "The table that holds the commit marks, in the schema of the written table.",
+    "Table for the commit markers, in the schema of the target table.",
 )
 .or("edgeflow_marks");
 const RETRIES: Opt = Opt::new(
     "sink.max-retries",
     "an integer, or nothing to retry forever",
-    "How often writing a batch is retried while the server is unreachable.",
+    "Maximum number of retries per batch while the server is unreachable.",
 );
 const SCAN_COLUMN: Opt = Opt::new(
     "scan.column",
     "the name of a column",
-    "A column that grows with every new row: rows are read in its order. By default the first of the PRIMARY KEY.",
+    "An increasing column that determines the read order. Defaults to the first PRIMARY KEY column.",
 );
 const SCAN_INTERVAL: Opt = Opt::new(
     "scan.interval",
     "a duration like '1 s'",
-    "How often the table is polled for new rows. Without it the table is read once.",
+    "Polling interval for new rows. If unset, the table is read once.",
 );
 const SCAN_DELAY: Opt = Opt::new(
     "scan.delay",
     "a duration like '10 s'",
-    "New rows are read after this delay, for transactions that commit out of order.",
+    "Delay before new rows are read, to allow for transactions that commit out of order.",
 )
 .or("0 s");
 const FETCH: Opt =
-    Opt::new("scan.fetch-size", "an integer greater than 0", "Number of rows that are fetched at a time.").or("5000");
+    Opt::new("scan.fetch-size", "an integer greater than 0", "Number of rows fetched at a time.").or("5000");
 
 pub const ALL: &[&Opt] = &[
     &URL,
