@@ -157,6 +157,7 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("proto/store", &["ef_coordinator", "ef_worker", "rocksdb::"]),
     ("proto/tls", &["ef_coordinator", "ef_worker", "rocksdb::"]),
     ("coordinator", &["ef_worker"]),
+    ("coordinator/planner", &["ef_coordinator", "ef_worker"]),
     ("worker", &["ef_coordinator", "datafusion_sql", "sqlparser"]),
     ("worker/columns", &["ef_coordinator", "ef_worker", "datafusion_sql", "sqlparser"]),
     ("worker/connectors", &["ef_coordinator", "ef_worker", "datafusion", "sqlparser"]),
@@ -262,7 +263,6 @@ fn files_used(root: &str, known: &BTreeSet<String>, module: &str, code: &str) ->
         let above = parts.iter().take_while(|part| **part == "super").count();
         let mut names = match path.strip_prefix(root) {
             Some(below) => below.split("::").collect(),
-            None if parts[0] == "crate" => return None,
             None => [&own[..own.len().checked_sub(above)?], &parts[above..]].concat(),
         };
         while !known.contains(&names.join("::")) {
@@ -341,11 +341,11 @@ fn layering_check_sees_a_broken_rule() {
 
 /// The source of each planner module, without its tests.
 fn planner() -> BTreeMap<String, String> {
-    let folder = root().join("coordinator/src/planner");
+    let folder = root().join("coordinator/planner/src");
     let module = |file: PathBuf| {
         let path = file.strip_prefix(&folder).expect("below the planner").with_extension("");
         let mut parts: Vec<_> = path.iter().map(|part| part.to_string_lossy().into_owned()).collect();
-        parts.pop_if(|name| name == "mod");
+        parts.pop_if(|name| name == "mod" || name == "lib");
         let text = std::fs::read_to_string(&file).expect("readable");
         let code = without_tests(&text).lines().filter(|line| !line.starts_with("//")).collect::<Vec<_>>().join("\n");
         (!parts.iter().any(|part| part.starts_with("tests"))).then(|| (parts.join("::"), code))
@@ -361,7 +361,7 @@ fn phases_of_the_planner_use_only_those_before_them() {
     let place = |module: &str| PLANNER.iter().position(|name| *name == folder(module));
     for (module, code) in files.iter().filter(|(module, _)| !module.is_empty()) {
         let own = place(module).unwrap_or_else(|| panic!("folder `{}` is not in the list", folder(module)));
-        for used in files_used("crate::planner::", &known, module, code) {
+        for used in files_used("crate::", &known, module, code) {
             assert!(place(&used).is_some_and(|used| used <= own), "`{module}` uses `{used}`");
         }
     }
@@ -372,7 +372,7 @@ fn planner_files_have_no_dependency_cycle() {
     let files = planner();
     let known: BTreeSet<String> = files.keys().cloned().collect();
     let used =
-        |(module, code): (&String, &String)| (module.clone(), files_used("crate::planner::", &known, module, code));
+        |(module, code): (&String, &String)| (module.clone(), files_used("crate::", &known, module, code));
     let left = circles(files.iter().map(used).collect());
     assert!(left.is_empty(), "{left:#?}");
 }
@@ -380,10 +380,10 @@ fn planner_files_have_no_dependency_cycle() {
 #[test]
 fn cycle_check_finds_a_cycle_and_its_cause() {
     let known: BTreeSet<String> = ["", "a", "a::b", "c"].map(String::from).into();
-    let used = |module: &str, code: &str| files_used("crate::planner::", &known, module, code);
+    let used = |module: &str, code: &str| files_used("crate::", &known, module, code);
     let set = |modules: &[&str]| modules.iter().map(|module| module.to_string()).collect::<BTreeSet<_>>();
     assert_eq!(used("a::b", "use super::{Node, c::X};\nuse std::fmt;"), set(&["a"]));
-    assert_eq!(used("c", "pub use crate::planner::a::{self, b::{X, Y as Z}};"), set(&["a", "a::b"]));
+    assert_eq!(used("c", "pub use crate::a::{self, b::{X, Y as Z}};"), set(&["a", "a::b"]));
     let uses = |of: &[(&str, &[&str])]| of.iter().map(|(module, used)| (module.to_string(), set(used))).collect();
     assert!(circles(uses(&[("a", &["a::b"]), ("a::b", &[]), ("c", &["a", "a::b"])])).is_empty());
     assert_eq!(circles(uses(&[("a", &["a::b"]), ("a::b", &["a"]), ("c", &[])])).len(), 2);
@@ -411,6 +411,7 @@ fn every_file_has_a_doc_comment_and_no_leftovers() {
         "proto/store/src",
         "proto/tls/src",
         "coordinator/src",
+        "coordinator/planner/src",
         "worker/src",
         "worker/columns/src",
         "worker/connectors/src",

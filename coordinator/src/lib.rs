@@ -13,7 +13,6 @@ mod log;
 pub mod manifests;
 pub mod meta;
 pub mod models;
-pub mod planner;
 #[cfg(feature = "cluster")]
 pub mod process;
 #[cfg(feature = "cluster")]
@@ -24,3 +23,5 @@ pub mod scheduler;
 pub mod security;
 pub mod uplink;
 pub mod workers;
+
+pub use ef_planner as planner;

@@ -1,0 +1,97 @@
+//! Plans calls of `TO_CHANGELOG` and `FROM_CHANGELOG`: the column that holds the row kind, and its values.
+
+use super::columns::{find, place};
+use crate::logical::changelog::{ChangelogNode, Direction};
+use crate::rewrite::table_call::{ArgumentValue, TableCall};
+use crate::text::diagnose::from_datafusion;
+use crate::text::error::{PlannerError, Span};
+use datafusion_expr::{Extension, LogicalPlan};
+use datafusion_sql::sqlparser::ast::Ident;
+use ef_proto::schema::{DataType, RowKind};
+use std::sync::Arc;
+
+/// The default name of the column that holds the row kind.
+const COLUMN: &str = "op";
+
+/// Builds the plan node of the call on top of its planned input.
+pub fn plan(call: &TableCall, input: LogicalPlan) -> std::result::Result<LogicalPlan, PlannerError> {
+    let direction = if call.function == "TO_CHANGELOG" { Direction::To } else { Direction::From };
+    let mut column = Ident::new(COLUMN);
+    let mut words: Vec<(RowKind, String)> = RowKind::ALL.map(|kind| (kind, name(kind).to_owned())).to_vec();
+    for arg in &call.args {
+        match &arg.value {
+            ArgumentValue::Descriptor(columns) => match columns.as_slice() {
+                [one] => column = one.clone(),
+                _ => {
+                    let message = format!("{} takes one column for the operation", call.function);
+                    return Err(PlannerError::new(message, arg.span).hint("accepted: op => DESCRIPTOR(op)"));
+                }
+            },
+            ArgumentValue::Words(pairs) => words = mapped(direction, pairs, arg.span)?,
+            ArgumentValue::Number(_) | ArgumentValue::Model(_) | ArgumentValue::Text(_) => {}
+        }
+    }
+    match direction {
+        Direction::To => {
+            if input.schema().fields().iter().any(|field| *field.name() == column.value) {
+                let message = format!("the table has a column `{}` already", column.value);
+                let error = PlannerError::new(message, place(&column));
+                return Err(error.or_at(call.span).hint("accepted: op => DESCRIPTOR(name), with another name"));
+            }
+        }
+        Direction::From => {
+            let found = find(&input, &column).map_err(|error| error.or_at(call.span))?;
+            let at = input.schema().index_of_column(&found);
+            let at = at.map_err(|error| PlannerError::new(error.strip_backtrace(), call.span))?;
+            let ty = DataType::from_arrow(input.schema().field(at).data_type());
+            if ty != Some(DataType::String) {
+                let error = PlannerError::new(format!("column `{}` is not a STRING", column.value), place(&column));
+                return Err(error.or_at(call.span).hint("accepted: a column with words such as 'INSERT'"));
+            }
+        }
+    }
+    let node = ChangelogNode::try_new(input, direction, column.value, words, call.span);
+    let node = node.map_err(|error| from_datafusion(error, call.span))?;
+    Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
+}
+
+const fn name(kind: RowKind) -> &'static str {
+    match kind {
+        RowKind::Insert => "INSERT",
+        RowKind::UpdateBefore => "UPDATE_BEFORE",
+        RowKind::UpdateAfter => "UPDATE_AFTER",
+        RowKind::Delete => "DELETE",
+    }
+}
+
+/// Parses a mapping such as `MAP['INSERT, UPDATE_AFTER', 'there']`; for `FROM_CHANGELOG` keys and values are swapped. A
+/// key may list several comma-separated values.
+fn mapped(
+    direction: Direction,
+    pairs: &[(String, String)],
+    span: Span,
+) -> std::result::Result<Vec<(RowKind, String)>, PlannerError> {
+    let kind = |text: &str| {
+        let found = RowKind::ALL.into_iter().find(|kind| name(*kind) == text);
+        let error = || PlannerError::new(format!("'{text}' is not an operation"), span);
+        found.ok_or_else(|| error().hint("accepted: INSERT, UPDATE_BEFORE, UPDATE_AFTER, DELETE"))
+    };
+    let mut words: Vec<(RowKind, String)> = Vec::new();
+    for (keys, value) in pairs {
+        for key in keys.split(',').map(str::trim) {
+            let (kind, word) = match direction {
+                Direction::To => (kind(key)?, value.as_str()),
+                Direction::From => (kind(value.trim())?, key),
+            };
+            let is_taken = |known: &(RowKind, String)| match direction {
+                Direction::To => known.0 == kind,
+                Direction::From => known.1 == word,
+            };
+            if words.iter().any(is_taken) {
+                return Err(PlannerError::new(format!("'{key}' occurs twice among the operations"), span));
+            }
+            words.push((kind, word.to_owned()));
+        }
+    }
+    Ok(words)
+}

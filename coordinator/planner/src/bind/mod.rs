@@ -1,0 +1,391 @@
+//! Binds statements in order against the catalog: declarations extend it, and queries become optimised logical plans.
+
+pub mod bound;
+pub mod changelog;
+pub mod columns;
+pub mod context;
+pub mod declare;
+pub mod fit;
+pub mod model;
+pub mod multiset;
+pub mod readings;
+pub mod recognize;
+pub mod relation;
+pub mod window;
+
+use crate::contract::inspector::ModelInspector;
+use crate::logical::catalog::{Catalog, Table, View};
+use crate::logical::{lookup, opaque, size, subquery, time, udf, unnest, using};
+use crate::optimize::{analyze, optimize};
+use crate::rewrite::places::Places;
+use crate::statement::like::merge;
+use crate::statement::tree::{ColumnDef, ColumnDefKind, CreateTable, Dropped, Kind, Shown, Statement};
+use crate::text::diagnose::from_datafusion;
+use crate::text::error::{PlannerError, Span};
+use crate::text::name::Name;
+use crate::text::types::{Fit, closed};
+use crate::text::vars;
+use crate::{rewrite, statement};
+use bound::{Bound, Insert, Setting, Target};
+use context::Context;
+use datafusion_common::Column;
+use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion_sql::planner::SqlToRel;
+use datafusion_sql::sqlparser::ast;
+use declare::create_table;
+use ef_proto::schema::{DataType, Field};
+use ef_proto::zone::Zone;
+use fit::fit;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Parses a file, replaces its variables, and binds every statement.
+pub fn bind(sql: &str, vars: &BTreeMap<String, String>, models: &dyn ModelInspector) -> Result<Bound, PlannerError> {
+    let run = || {
+        let source = vars::substitute(sql, vars)?;
+        let (statements, ttls, notices) = statement::parse(&source)?;
+        let mut binder = Binder { models, bound: Bound::default(), declared: BTreeMap::new() };
+        binder.bound.notices = notices;
+        binder.bound.catalog.ttls = ttls;
+        binder.bound.catalog.zone = zone(&statements);
+        let count = statements.len();
+        for (i, statement) in statements.into_iter().enumerate() {
+            let span = statement.span;
+            binder.statement(statement, i + 1 == count).map_err(|error| error.or_at(span))?;
+        }
+        Ok(binder.bound)
+    };
+    run().map_err(|error| opaque::located(error, sql))
+}
+
+/// The session's time zone at the end of the file, as for all SET options. None: UTC, or an unknown zone, which is
+/// reported when the options are checked.
+fn zone(statements: &[Statement]) -> Option<String> {
+    const KEY: &str = "table.local-time-zone";
+    let mut zone = None;
+    for statement in statements {
+        match &statement.kind {
+            Kind::Set { key, value } if key == KEY => zone = Some(value.trim()),
+            Kind::Reset { key } if key.as_ref().is_none_or(|key| key == KEY) => zone = None,
+            _ => {}
+        }
+    }
+    zone.filter(|zone| Zone::parse(zone).is_ok_and(|zone| !zone.is_utc())).map(str::to_string)
+}
+
+struct Binder<'a> {
+    models: &'a dyn ModelInspector,
+    bound: Bound,
+    /// The original table declarations, for `CREATE TABLE … LIKE`.
+    declared: BTreeMap<String, CreateTable>,
+}
+
+impl Binder<'_> {
+    fn statement(&mut self, statement: Statement, last: bool) -> Result<(), PlannerError> {
+        let span = statement.span;
+        let catalog = &mut self.bound.catalog;
+        match statement.kind {
+            Kind::CreateTable(table) => {
+                if taken(catalog, &table.name, table.unless_exists)? {
+                    return Ok(());
+                }
+                let mut table = *table;
+                let query = table.query.take();
+                if let Some(query) = &query {
+                    let columns = self.columns(query, &table, span)?;
+                    table.columns.splice(0..0, columns);
+                }
+                let name = table.name.clone();
+                let catalog = &mut self.bound.catalog;
+                if let Some(like) = table.like.take() {
+                    let known = self.declared.keys().map(String::as_str);
+                    let base = self.declared.get(&like.table.text);
+                    table = merge(table, &like, base.ok_or_else(|| like.table.unknown("table", known))?)?;
+                }
+                self.declared.insert(table.name.text.clone(), table.clone());
+                let mut table = create_table(catalog, table, span)?;
+                describe(&mut table, self.models)?;
+                catalog.tables.insert(table.name.clone(), Arc::new(table));
+                if let Some(query) = query {
+                    self.insert(name, vec![], *query, span)?;
+                }
+            }
+            Kind::CreateView { name, columns, query, unless_exists } => {
+                if taken(catalog, &name, unless_exists)? {
+                    return Ok(());
+                }
+                let (plan, places) = self.query(*query, span)?;
+                let plan = rename(plan, &columns, &name).map_err(|error| error.or_at(name.span))?;
+                // Analyse the view now, so that its errors point to this statement. It is planned again with each query
+                // that reads it.
+                analyze(plan.clone()).map_err(|error| places.error(error, span))?;
+                self.bound.catalog.views.insert(name.text, View { plan: Arc::new(plan) });
+            }
+            Kind::CreateModel(statement) => {
+                let name = &statement.name;
+                if catalog.models.contains_key(&name.text) {
+                    if statement.unless_exists {
+                        return Ok(());
+                    }
+                    return Err(PlannerError::new(format!("model `{}` is already there", name.text), name.span));
+                }
+                catalog.models.insert(name.text.clone(), Arc::new(model::create(self.models, &statement)?));
+            }
+            Kind::CreateFunction { name, source, unless_exists } => {
+                let key = name.text.to_lowercase();
+                if catalog.functions.contains_key(&key) {
+                    if unless_exists {
+                        return Ok(());
+                    }
+                    return Err(PlannerError::new(format!("function `{}` is already there", name.text), name.span));
+                }
+                catalog.functions.insert(key, Arc::new(udf::create(self.models, &name, &source)?));
+            }
+            Kind::Drop { what, name, if_exists } => {
+                drop_object(catalog, what, &name, if_exists)?;
+                if what == Dropped::Table {
+                    self.declared.remove(&name.text);
+                }
+            }
+            Kind::Describe(name) => {
+                let text = described(catalog, &name)?;
+                self.bound.notices.push(format!("line {}: {text}", span.line));
+            }
+            Kind::Show(shown) => {
+                let list = |names: Vec<&String>| match names.is_empty() {
+                    true => "none".to_string(),
+                    false => names.into_iter().cloned().collect::<Vec<_>>().join(", "),
+                };
+                let text = match shown {
+                    Shown::Tables => format!("tables: {}", list(catalog.tables.keys().collect())),
+                    Shown::Views => format!("views: {}", list(catalog.views.keys().collect())),
+                    Shown::Models => format!("models: {}", list(catalog.models.keys().collect())),
+                    Shown::Functions => format!("functions: {}", list(catalog.functions.keys().collect())),
+                };
+                self.bound.notices.push(format!("line {}: {text}", span.line));
+            }
+            Kind::Set { key, value } => {
+                self.bound.config.insert(key, Setting { value, span });
+            }
+            Kind::Reset { key: Some(key) } => {
+                self.bound.config.remove(&key);
+            }
+            Kind::Reset { key: None } => self.bound.config.clear(),
+            Kind::Insert { table, columns, query } => self.insert(table, columns, *query, span)?,
+            Kind::Query(query) => {
+                if !last {
+                    return Err(PlannerError::new("a SELECT that is not the last statement", span)
+                        .hint("accepted: INSERT INTO table SELECT …, and one bare SELECT at the end of the file"));
+                }
+                let (plan, places) = self.query(*query, span)?;
+                let plan = unique_names(plan)
+                    .and_then(analyze)
+                    .and_then(|plan| optimize(plan, self.bound.catalog.zone.is_some()))
+                    .map_err(|error| places.error(error, span))?;
+                self.bound.inserts.push(Insert { target: Target::Stdout, plan, span });
+            }
+        }
+        Ok(())
+    }
+
+    fn query(&self, mut query: ast::Query, span: Span) -> Result<(LogicalPlan, Places), PlannerError> {
+        loop {
+            match self.planned(query.clone(), span) {
+                Err(error) if rewrite::constant(&mut query, &error) => {}
+                planned => return planned,
+            }
+        }
+    }
+
+    fn planned(&self, mut query: ast::Query, span: Span) -> Result<(LogicalPlan, Places), PlannerError> {
+        let (calls, places) = rewrite::query(&mut query, &self.bound.catalog)?;
+        let context = Context::new(&self.bound.catalog, calls, &places);
+        let plan = SqlToRel::new(&context)
+            .sql_statement_to_plan(ast::Statement::Query(Box::new(query)))
+            .map_err(|error| places.error(error, span))?;
+        size::plan(&plan, span)?;
+        let plan = using::resolve(plan).map_err(|error| places.error(error, span))?;
+        let plan = unnest::resolve(lookup::resolve(plan)?)?;
+        let plan = subquery::resolve(plan).map_err(|error| places.error(error, span))?;
+        let plan = named_values(plan).map_err(|error| places.error(error, span))?;
+        check_order(&plan, &places)?;
+        Ok((plan, places))
+    }
+
+    /// Derives the columns of a `CREATE TABLE … AS SELECT` from its query.
+    fn columns(&self, query: &ast::Query, table: &CreateTable, span: Span) -> Result<Vec<ColumnDef>, PlannerError> {
+        if let Some(column) = table.columns.first() {
+            let error = PlannerError::new("columns in a CREATE TABLE … AS SELECT", column.name.span);
+            return Err(error.hint("accepted: columns with types, then INSERT INTO; or those of the query alone"));
+        }
+        let (plan, places) = self.query(query.clone(), span)?;
+        let plan = unique_names(plan).and_then(analyze).map_err(|error| places.error(error, span))?;
+        let column = |field: &Arc<arrow_schema::Field>| {
+            let ty = closed(field.data_type()).map_err(|error| from_datafusion(error, span))?;
+            if ty == DataType::Null {
+                let error = PlannerError::new(format!("column `{}` has no type", field.name()), span);
+                return Err(error.hint("accepted: CAST(NULL AS type)"));
+            }
+            let name = Name { text: field.name().clone(), span };
+            Ok(ColumnDef { kind: ColumnDefKind::Physical(Field::new(field.name(), ty, true)), fit: Fit::Any, name })
+        };
+        plan.schema().fields().iter().map(column).collect()
+    }
+
+    fn insert(&mut self, name: Name, columns: Vec<Name>, query: ast::Query, span: Span) -> Result<(), PlannerError> {
+        let Some(table) = self.bound.catalog.tables.get(&name.text).cloned() else {
+            if self.bound.catalog.views.contains_key(&name.text) {
+                return Err(PlannerError::new(format!("`{}` is a view", name.text), name.span)
+                    .hint("accepted: INSERT INTO a table"));
+            }
+            return Err(name.unknown("table", self.bound.catalog.tables.keys().map(String::as_str)));
+        };
+        let (plan, places) = self.query(query, span)?;
+        let plan = analyze(plan).map_err(|error| places.error(error, span))?;
+        let plan = fit(plan, &table, &name, &columns)?;
+        let plan = analyze(plan)
+            .and_then(|plan| optimize(plan, self.bound.catalog.zone.is_some()))
+            .map_err(|error| places.error(error, span))?;
+        self.bound.inserts.push(Insert { target: Target::Table(name.text), plan, span });
+        Ok(())
+    }
+}
+
+/// Names the columns of VALUES as Flink does: `EXPR$0`, `EXPR$1`, and so on.
+fn named_values(plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
+    if !matches!(plan, LogicalPlan::Values(_)) {
+        return Ok(plan);
+    }
+    let columns = plan.schema().columns().into_iter().enumerate();
+    let named: Vec<Expr> = columns.map(|(at, column)| Expr::Column(column).alias(format!("EXPR${at}"))).collect();
+    LogicalPlanBuilder::from(plan).project(named)?.build()
+}
+
+/// The rows of a stream can only be sorted by their time.
+fn check_order(plan: &LogicalPlan, places: &Places) -> Result<(), PlannerError> {
+    match plan {
+        LogicalPlan::Projection(projection) => check_order(&projection.input, places),
+        LogicalPlan::Sort(sort) if time::order(sort).is_none() => Err(time::no_order(places.order)),
+        _ => Ok(()),
+    }
+}
+
+/// Renames duplicate columns as Flink does: `id` and `id0`.
+fn unique_names(plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
+    let fields: Vec<_> = plan.schema().iter().map(|(table, field)| (table.cloned(), field.name().clone())).collect();
+    let mut taken: BTreeSet<String> = BTreeSet::new();
+    let mut renamed = false;
+    let columns = fields.into_iter().map(|(table, name)| {
+        let mut unique = name.clone();
+        let mut number = 0;
+        while !taken.insert(unique.clone()) {
+            unique = format!("{name}{number}");
+            number += 1;
+        }
+        renamed |= unique != name;
+        Expr::Column(Column::new(table, name)).alias(unique)
+    });
+    let columns: Vec<Expr> = columns.collect();
+    if renamed { LogicalPlanBuilder::from(plan).project(columns)?.build() } else { Ok(plan) }
+}
+
+/// Reads the descriptor files of a table's protobuf formats, and stores the contents as an option, so that the files are
+/// not needed later.
+fn describe(table: &mut Table, files: &dyn ModelInspector) -> Result<(), PlannerError> {
+    const FILE: &str = "protobuf.descriptor-file";
+    let keys: Vec<String> = table.options.keys().filter(|key| key.ends_with(FILE)).cloned().collect();
+    for key in keys {
+        let prefix = key.strip_suffix(FILE).unwrap_or_default();
+        // If this option is missing, the format reports a better error later.
+        let Some(message) = table.options.get(&format!("{prefix}protobuf.message-class-name")) else { continue };
+        let path = &table.options[&key];
+        let descriptor = files.descriptor(path, message).map_err(|error| {
+            let place = table.place_of(&key);
+            PlannerError::new(format!("table `{}`: option '{key}': file '{path}': {error}", table.name), place)
+        })?;
+        table.options.insert(format!("{prefix}protobuf.descriptor"), descriptor);
+    }
+    Ok(())
+}
+
+/// The output of DESCRIBE for a table or view.
+fn described(catalog: &Catalog, name: &Name) -> Result<String, PlannerError> {
+    let column = |field: &Field| {
+        let null = if field.nullable { "" } else { " NOT NULL" };
+        format!("{} {}{null}", field.name, field.ty)
+    };
+    if let Some(table) = catalog.tables.get(&name.text) {
+        let mut parts: Vec<String> = table.schema().fields.iter().map(column).collect();
+        if !table.primary_key.is_empty() {
+            parts.push(format!("PRIMARY KEY ({})", table.primary_key.join(", ")));
+        }
+        parts.extend(table.watermark.iter().map(|watermark| format!("WATERMARK FOR {}", watermark.column)));
+        return Ok(format!("table `{}`: {}", name.text, parts.join(", ")));
+    }
+    if let Some(view) = catalog.views.get(&name.text) {
+        let schema = analyze(view.plan.as_ref().clone()).map_err(|error| from_datafusion(error, name.span))?;
+        let fields = schema.schema().fields().iter().map(|field| {
+            let ty = closed(field.data_type()).map_err(|error| from_datafusion(error, name.span))?;
+            Ok(column(&Field::new(field.name(), ty, field.is_nullable())))
+        });
+        let fields = fields.collect::<Result<Vec<_>, PlannerError>>()?;
+        return Ok(format!("view `{}`: {}", name.text, fields.join(", ")));
+    }
+    Err(name.unknown("table", catalog.tables.keys().chain(catalog.views.keys()).map(String::as_str)))
+}
+
+/// Whether to skip a declaration because the name exists.
+fn taken(catalog: &Catalog, name: &Name, unless_exists: bool) -> Result<bool, PlannerError> {
+    let what = if catalog.tables.contains_key(&name.text) {
+        "table"
+    } else if catalog.views.contains_key(&name.text) {
+        "view"
+    } else {
+        return Ok(false);
+    };
+    if unless_exists {
+        return Ok(true);
+    }
+    Err(PlannerError::new(format!("{what} `{}` is already there", name.text), name.span)
+        .hint("accepted: another name, or CREATE … IF NOT EXISTS"))
+}
+
+fn drop_object(catalog: &mut Catalog, what: Dropped, name: &Name, if_exists: bool) -> Result<(), PlannerError> {
+    let (found, word, known): (bool, &str, Vec<String>) = match what {
+        Dropped::Table => {
+            (catalog.tables.remove(&name.text).is_some(), "table", catalog.tables.keys().cloned().collect())
+        }
+        Dropped::View => (catalog.views.remove(&name.text).is_some(), "view", catalog.views.keys().cloned().collect()),
+        Dropped::Model => {
+            (catalog.models.remove(&name.text).is_some(), "model", catalog.models.keys().cloned().collect())
+        }
+        Dropped::Function => {
+            let functions = &mut catalog.functions;
+            (functions.remove(&name.text.to_lowercase()).is_some(), "function", functions.keys().cloned().collect())
+        }
+    };
+    if found || if_exists {
+        return Ok(());
+    }
+    Err(name.unknown(word, known.iter().map(String::as_str)))
+}
+
+/// Renames the query's columns to the view's column list.
+fn rename(plan: LogicalPlan, columns: &[Name], view: &Name) -> Result<LogicalPlan, PlannerError> {
+    if columns.is_empty() {
+        return Ok(plan);
+    }
+    let found = plan.schema().fields().len();
+    if found != columns.len() {
+        return Err(PlannerError::new(
+            format!("view `{}` names {} columns, its query gives {found}", view.text, columns.len()),
+            columns[0].span,
+        ));
+    }
+    let exprs: Vec<Expr> =
+        plan.schema().columns().into_iter().zip(columns).map(|(from, to)| Expr::Column(from).alias(&to.text)).collect();
+    LogicalPlanBuilder::from(plan)
+        .project(exprs)
+        .and_then(LogicalPlanBuilder::build)
+        .map_err(|error| from_datafusion(error, view.span))
+}

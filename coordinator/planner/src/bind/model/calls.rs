@@ -1,0 +1,296 @@
+//! Calls of `ML_PREDICT`, `ML_LEARN`, `ML_EVALUATE`, `ML_DRIFT` and `ML_CHANGE`: their arguments become an [`OperatorNode`].
+
+use super::measures;
+use crate::bind::columns::{find, place};
+use crate::logical::models::{Binning, Declared, Detecting, Learning};
+use crate::logical::nodes::{OperatorNode, TableOperator};
+use crate::rewrite::table_call::{ArgumentValue, TableCall};
+use crate::statement::table_functions::OfModel;
+use crate::text::diagnose::from_datafusion;
+use crate::text::error::{PlannerError, Span, near};
+use crate::text::types::closed;
+use datafusion_common::Column;
+use datafusion_expr::{Cast, Expr, Extension, LogicalPlan, LogicalPlanBuilder};
+use datafusion_sql::sqlparser::ast::Ident;
+use ef_proto::model::Reference;
+use ef_proto::plan::{Algorithm, Bins, Change, Detector, Learn, Model};
+use ef_proto::schema::{DataType, Field};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+type Result<T> = std::result::Result<T, PlannerError>;
+
+/// Flink's CONFIG keys for remote models. They are accepted and ignored.
+const FLINKS: [&str; 4] = ["async", "max-concurrent-operations", "output-mode", "timeout"];
+
+/// An input column of an operator, and the type to cast it to, if any.
+type Wanted = (Column, Option<DataType>);
+
+/// A call with its planned input.
+struct Call<'a> {
+    call: &'a TableCall,
+    input: LogicalPlan,
+    /// The DESCRIPTORs, in their order.
+    descriptors: Vec<(&'a [Ident], Span)>,
+    text: Option<(&'a str, Span)>,
+    config: (&'a [(String, String)], Span),
+}
+
+/// Plans a call of a model function. `zone` is the session's time zone.
+pub fn plan(
+    function: OfModel,
+    call: &TableCall,
+    input: LogicalPlan,
+    models: &BTreeMap<String, Arc<Declared>>,
+    zone: Option<String>,
+) -> Result<LogicalPlan> {
+    let mut found = Call { call, input, descriptors: Vec::new(), text: None, config: (&[], call.span) };
+    let (mut model, mut length) = (None, (0, call.span));
+    for arg in &call.args {
+        match &arg.value {
+            ArgumentValue::Model(name) => model = Some(declared(models, name, arg.span)?),
+            ArgumentValue::Descriptor(idents) => found.descriptors.push((idents, arg.span)),
+            ArgumentValue::Text(text) => found.text = Some((text, arg.span)),
+            ArgumentValue::Words(pairs) => found.config = (pairs, arg.span),
+            ArgumentValue::Number(millis) => length = (*millis, arg.span),
+        }
+    }
+    match (function, model) {
+        (OfModel::Predict, Some(model)) => found.predict(&model),
+        (OfModel::Learn, Some(model)) => found.learn(&model),
+        (OfModel::Evaluate, Some(model)) => found.evaluate(&model),
+        (OfModel::Drift, Some(model)) => measures::drift(found.bins(&model)?, length, zone, call.span),
+        (OfModel::Change, _) | (_, None) => found.change(),
+    }
+}
+
+/// Looks up a declared model; `name$3` selects its version 3.
+fn declared(models: &BTreeMap<String, Arc<Declared>>, name: &str, at: Span) -> Result<Declared> {
+    if let Some(model) = models.get(name) {
+        return Ok(model.as_ref().clone());
+    }
+    let (plain, version) = name.rsplit_once('$').unwrap_or((name, ""));
+    let Some(mut model) = models.get(plain).map(|model| model.as_ref().clone()) else {
+        let error = PlannerError::new(format!("model `{name}` does not exist"), at);
+        return Err(error.hint(near(name, models.keys().map(String::as_str))));
+    };
+    let (Some(scoring), Ok(version @ 1..)) = (&mut model.scoring, version.parse()) else {
+        let error = PlannerError::new(format!("model `{plain}` has no version `{version}`"), at);
+        return Err(error.hint("accepted: a number from 1, after the name of a model of the registry"));
+    };
+    let reference = &mut scoring.score.reference;
+    *reference = Reference { model: reference.model.clone(), alias: String::new(), version, optional: false };
+    Ok(Declared { training: None, ..model })
+}
+
+impl Call<'_> {
+    fn error(&self, message: String, at: Span) -> PlannerError {
+        PlannerError::new(message, at).or_at(self.call.span)
+    }
+
+    fn column(&self, ident: &Ident) -> Result<(Column, DataType)> {
+        let column = find(&self.input, ident)?;
+        let field = self.input.schema().qualified_field_from_column(&column);
+        let ty = field
+            .and_then(|(_, field)| closed(field.data_type()))
+            .map_err(|error| from_datafusion(error, place(ident)))?;
+        Ok((column, ty))
+    }
+
+    /// Matches the columns of the last DESCRIPTOR to the model's inputs.
+    fn inputs(&self, model: &Model) -> Result<Vec<Wanted>> {
+        let (name, wanted) = (&model.name, &model.inputs.fields);
+        let (idents, at) = self.descriptors.last().copied().unwrap_or((&[], self.call.span));
+        if wanted.len() != idents.len() {
+            let listed: Vec<String> = wanted.iter().map(|field| format!("{} {}", field.name, field.ty)).collect();
+            let message =
+                format!("model `{name}` has {} inputs, the descriptor {} columns", wanted.len(), idents.len());
+            return Err(self.error(message, at).hint(format!("accepted: columns for {}", listed.join(", "))));
+        }
+        let fitted = |(ident, Field { name: input, ty, .. }): (&Ident, &Field)| {
+            let (column, found) = self.column(ident)?;
+            // Models are trained on floats; a DOUBLE column may feed a FLOAT input.
+            if found == *ty || found.casts_implicitly(ty) || found.is_numeric() && ty.is_numeric() {
+                return Ok((column, (found != *ty).then(|| ty.clone())));
+            }
+            let message = format!("input `{input}` of model `{name}` is {ty}, column `{}` is {found}", ident.value);
+            Err(self.error(message, place(ident)).hint("accepted: a column of the input's type; CAST it in a subquery"))
+        };
+        idents.iter().zip(wanted).map(fitted).collect()
+    }
+
+    /// The single column of the first DESCRIPTOR. `what` names its role in error messages.
+    fn single(&self, what: &str) -> Result<(&Ident, Column, DataType)> {
+        let ([ident], _) = self.descriptors[0] else {
+            return Err(
+                self.error(format!("{} takes one column as its {what}", self.call.function), self.descriptors[0].1)
+            );
+        };
+        let (column, ty) = self.column(ident)?;
+        if !(ty.is_numeric() || matches!(ty, DataType::Boolean | DataType::String)) {
+            let error = self.error(format!("the {what} `{}` is {ty}", ident.value), place(ident));
+            return Err(error.hint("accepted: a number, a BOOLEAN, or the STRING of a class"));
+        }
+        Ok((ident, column, ty))
+    }
+
+    /// The columns of PARTITION BY.
+    fn keys(&self) -> Result<Vec<Wanted>> {
+        self.call.partition_by.iter().map(|ident| Ok((find(&self.input, ident)?, None))).collect()
+    }
+
+    /// The value of each of these keys in CONFIG. Any other key is refused.
+    fn config<const N: usize>(&self, keys: [&str; N]) -> Result<[Option<&str>; N]> {
+        let (pairs, at) = self.config;
+        let is_known = |key: &str| keys.contains(&key) || FLINKS.contains(&key) && self.call.function != "ML_CHANGE";
+        if let Some((key, _)) = pairs.iter().find(|(key, _)| !is_known(key)) {
+            let error = self.error(format!("{} has no setting '{key}'", self.call.function), at);
+            return Err(error.hint(format!("accepted: '{}'", keys.join("', '"))));
+        }
+        Ok(keys.map(|wanted| pairs.iter().rfind(|(key, _)| key == wanted).map(|(_, value)| value.as_str())))
+    }
+
+    fn predict(&self, declared: &Declared) -> Result<LogicalPlan> {
+        let (mut wanted, [keys]) = (self.inputs(&declared.model)?, self.config(["split-key"])?);
+        for key in keys.into_iter().flat_map(|keys| keys.split(',')) {
+            let column = find(&self.input, &Ident::new(key.trim())).map_err(|error| error.or_at(self.config.1))?;
+            wanted.extend(declared.scoring.as_ref().map(|_| (column, None)));
+        }
+        match &declared.scoring {
+            Some(scoring) => self.node(Arc::new(scoring.clone()), wanted),
+            None => self.node(Arc::new(declared.model.clone()), wanted),
+        }
+    }
+
+    fn learn(&self, declared: &Declared) -> Result<LogicalPlan> {
+        let name = &declared.model.name;
+        let wrong = |message: String, hint: &str| Err(self.error(message, self.call.span).hint(hint));
+        let Some(training) = declared.training.clone() else {
+            return wrong(
+                format!("model `{name}` cannot learn"),
+                "accepted: a model with 'provider' = 'learn', without a version",
+            );
+        };
+        let (mut wanted, keys, learner) = (self.inputs(&declared.model)?, self.keys()?, training.learner);
+        let has_label = self.descriptors.len() == 2;
+        if has_label == (learner.algorithm == Algorithm::KMeans) {
+            let message = format!(
+                "ML_LEARN of {} {} a label",
+                learner.algorithm.name(),
+                if has_label { "with" } else { "without" }
+            );
+            return wrong(message, "accepted: DESCRIPTOR(label), DESCRIPTOR(column, …); for k-means only the columns");
+        }
+        if learner.algorithm == Algorithm::BoostedTrees && !keys.is_empty() {
+            return wrong(
+                "boosted trees with PARTITION BY".into(),
+                "accepted: one model, with the key among its inputs",
+            );
+        }
+        if has_label {
+            let (ident, column, ty) = self.single("label")?;
+            let is_text = ty == DataType::String;
+            if learner.numbered_classes().is_none() && !is_text || is_text && learner.classes.is_empty() {
+                let message = format!("the label `{}` is {ty}, which model `{name}` does not predict", ident.value);
+                return wrong(message, "accepted: a STRING where 'classes' are strings, else a number or a BOOLEAN");
+            }
+            wanted.push((column, matches!(ty, DataType::Decimal { .. }).then_some(DataType::Float64)));
+        }
+        let (model, label) = (Model { bindings: training.bindings, ..declared.model.clone() }, has_label.then_some(0));
+        let publish = keys.is_empty().then_some(training.publish);
+        let learn = Learn { model, learner, args: vec![], label, keys: vec![], ttl_ms: None, publish };
+        self.node(Arc::new(Learning(learn)), [wanted, keys].concat())
+    }
+
+    /// Scores the rows, and compares the model's first output with the label.
+    fn evaluate(&self, declared: &Declared) -> Result<LogicalPlan> {
+        let (_, label, _) = self.single("label")?;
+        let is_regression = match self.text {
+            None => matches!(declared.model.outputs.fields[0].ty, DataType::Float32 | DataType::Float64),
+            Some((task, _)) if task.eq_ignore_ascii_case("regression") => true,
+            Some((task, _)) if task.eq_ignore_ascii_case("classification") => false,
+            Some((task, at)) => {
+                return Err(self
+                    .error(format!("the task is '{task}'"), at)
+                    .hint("accepted: 'classification' or 'regression'"));
+            }
+        };
+        let metadata = declared.scoring.iter().flat_map(|scoring| &scoring.score.metadata);
+        let at = self.input.schema().fields().len() + metadata.take_while(|key| !key.is_empty()).count();
+        let scored = self.predict(declared)?;
+        let prediction = scored.schema().columns().swap_remove(at);
+        measures::evaluate(scored, label, prediction, is_regression)
+            .map_err(|error| from_datafusion(error, self.call.span))
+    }
+
+    fn bins(&self, declared: &Declared) -> Result<LogicalPlan> {
+        let model = &declared.model;
+        let is_measured = model.inputs.fields.iter().all(|input| input.ty.is_numeric());
+        let Some(scoring) = declared.scoring.as_ref().filter(|_| is_measured) else {
+            let error = self.error(format!("model `{}` has no profile to compare with", model.name), self.call.span);
+            return Err(error.hint("accepted: a model of the registry whose inputs are numbers"));
+        };
+        let features = model.inputs.fields.iter().map(|input| input.name.clone()).collect();
+        let bins = Bins { reference: scoring.score.reference.clone(), features, args: vec![] };
+        self.node(Arc::new(Binning { bins, added: Bins::added() }), self.inputs(model)?)
+    }
+
+    fn change(&self) -> Result<LogicalPlan> {
+        let (ident, column, ty) = self.single("value")?;
+        if ty == DataType::String {
+            return Err(self
+                .error(format!("the value `{}` is {ty}", ident.value), place(ident))
+                .hint("accepted: a number"));
+        }
+        let (detector, delta) = match self.text {
+            None | Some(("adwin", _)) => (Detector::Adwin, 0.002),
+            Some(("page-hinkley", _)) => (Detector::PageHinkley, 0.005),
+            Some((other, at)) => {
+                return Err(self
+                    .error(format!("the detector is '{other}'"), at)
+                    .hint("accepted: 'adwin' or 'page-hinkley'"));
+            }
+        };
+        let number = |text: Option<&str>, default: f64| match text.map(|text| (text, text.trim().parse::<f64>())) {
+            None => Ok(default),
+            Some((_, Ok(number))) if number > 0.0 && number.is_finite() => Ok(number),
+            Some((text, _)) => Err(self.error(format!("'{text}' is not a number greater than 0"), self.config.1)),
+        };
+        let [given, threshold] = self.config(["delta", "threshold"])?;
+        let (delta, threshold) = (number(given, delta)?, number(threshold, 50.0)?);
+        let change = Change { detector, value: 0, keys: vec![], ttl_ms: None, delta, threshold };
+        let detecting = Detecting { change, added: Field::new("changed", DataType::Boolean, true) };
+        self.node(Arc::new(detecting), [vec![(column, None)], self.keys()?].concat())
+    }
+
+    /// Builds the operator's node. Casts are computed in a projection before it, and the cast columns are dropped after it.
+    fn node(&self, operator: Arc<dyn TableOperator>, wanted: Vec<Wanted>) -> Result<LogicalPlan> {
+        let (mut args, mut casts) = (Vec::new(), Vec::new());
+        for (column, ty) in wanted {
+            let Some(ty) = ty else {
+                args.push(column);
+                continue;
+            };
+            let alias = format!("__ef_model_input_{}", args.len());
+            casts.push(Expr::Cast(Cast::new(Box::new(Expr::Column(column)), ty.to_arrow())).alias(&alias));
+            args.push(Column::new_unqualified(alias));
+        }
+        let planned = || {
+            let node = |input| {
+                let node = Arc::new(OperatorNode::try_new(input, operator, args, self.call.span)?);
+                datafusion_common::Result::<_>::Ok(LogicalPlan::Extension(Extension { node }))
+            };
+            if casts.is_empty() {
+                return node(self.input.clone());
+            }
+            let columns = self.input.schema().columns();
+            let added = columns.len()..columns.len() + casts.len();
+            let below = columns.into_iter().map(Expr::Column).chain(casts);
+            let plan = node(LogicalPlanBuilder::from(self.input.clone()).project(below)?.build()?)?;
+            let kept = plan.schema().columns().into_iter().enumerate().filter(|(at, _)| !added.contains(at));
+            let kept: Vec<Expr> = kept.map(|(_, column)| Expr::Column(column)).collect();
+            LogicalPlanBuilder::from(plan).project(kept)?.build()
+        };
+        planned().map_err(|error| from_datafusion(error, self.call.span))
+    }
+}

@@ -1,0 +1,191 @@
+//! The options of `'provider' = 'learn'`. Each algorithm reads only its own options, so all others are rejected.
+
+use crate::logical::models::Training;
+use ef_proto::connector::{Opt, OptionError, Options, parse_duration_ms};
+use ef_proto::plan::{Algorithm, Learner, Model, Publish, PublishAction};
+use ef_proto::schema::DataType;
+use ef_registry::rollout;
+use std::collections::{BTreeMap, BTreeSet};
+
+const CLASSES_MAX: usize = 256;
+
+/// Maximum number of values in the training window of boosted trees, which is part of every checkpoint.
+const WINDOW_VALUES_MAX: u64 = 8 << 20;
+
+const ALGORITHMS: &str =
+    "'linear-regression', 'logistic-regression', 'softmax-regression', 'naive-bayes', 'k-means' or 'boosted-trees'";
+const POSITIVE: &str = "a number greater than 0";
+const NOT_NEGATIVE: &str = "a number from 0";
+
+const ALGORITHM: Opt = Opt::new("algorithm", ALGORITHMS, "What is learned.").required();
+const SCALE: Opt = Opt::new("scale", "'standard' or 'none'", "Inputs are standardised.").or("standard");
+const RATE: Opt = Opt::new("learning-rate", POSITIVE, "The step of SGD, and the least step of k-means.").or("0.01");
+const INTERCEPT_RATE: Opt = Opt::new("intercept-rate", NOT_NEGATIVE, "The step of the intercept.").or("0.01");
+const L2: Opt = Opt::new("l2", NOT_NEGATIVE, "Pulls the weights towards 0.").or("0");
+const CLIP: Opt = Opt::new("clip", POSITIVE, "The largest gradient of the loss.").or("1e12");
+const CLASSES: Opt = Opt::new("classes", "2 to 256 different labels with commas between", "The labels.").or("0, 1");
+const WEIGHT: Opt = Opt::new("positive-weight", POSITIVE, "The weight of a row of the second class.").or("1");
+const CLUSTERS: Opt = Opt::new("clusters", "a number from 2 to 256", "The k of k-means.").required();
+const TASK: Opt = Opt::new("task", "'classification' or 'regression'", "What trees predict.").or("classification");
+const WINDOW: Opt = Opt::new("window.rows", Opt::COUNT, "Trees are fitted to the newest rows.").or("50000");
+const BUDGET: Opt = Opt::new("budget", "a number from 0.1 to 2", "A larger budget gives more trees.").or("1");
+const INTERVAL: Opt = Opt::new("publish.interval", Opt::DURATION, "Between two versions; 0: no timer.").or("15 min");
+const ON: Opt = Opt::new("publish.on", "'loss', 'drift' or both", "Changes that make a version.").or("");
+const MIN_ROWS: Opt = Opt::new("publish.min-rows", Opt::COUNT, "Rows between two versions.").or("1000");
+const ACTION: Opt = Opt::new("publish.action", "'promote', 'rollout' or 'register'", "What follows.").or("promote");
+const IF: Opt = Opt::new("publish.if", "'always' or 'better'", "New trees must beat the old ones.").or("always");
+
+#[cfg(test)]
+pub const OPTIONS: &[&Opt] = &[
+    &ALGORITHM,
+    &SCALE,
+    &RATE,
+    &INTERCEPT_RATE,
+    &L2,
+    &CLIP,
+    &CLASSES,
+    &WEIGHT,
+    &CLUSTERS,
+    &TASK,
+    &WINDOW,
+    &BUDGET,
+    &INTERVAL,
+    &ON,
+    &MIN_ROWS,
+    &ACTION,
+    &IF,
+];
+
+pub fn training(model: &Model, options: &mut Options) -> Result<Training, OptionError> {
+    let is_number = |ty: &DataType| ty.is_numeric() && !matches!(ty, DataType::Decimal { .. });
+    if let Some(input) = model.inputs.fields.iter().find(|input| !is_number(&input.ty)) {
+        let what = format!("INPUT `{}` is {}, expected DOUBLE, FLOAT or an integer type", input.name, input.ty);
+        return Err(options.error("", what));
+    }
+    let learner = learner(model, options)?;
+    let bindings = bindings(model, &learner).map_err(|what| options.error("", what))?;
+    Ok(Training { learner, bindings, publish: publish(options)? })
+}
+
+fn learner(model: &Model, options: &mut Options) -> Result<Learner, OptionError> {
+    use Algorithm::*;
+    let number = |accepts: fn(f64) -> bool| {
+        move |text: &str| text.trim().parse().ok().filter(|n: &f64| n.is_finite() && accepts(*n))
+    };
+    let (positive, not_negative) = (number(|n| n > 0.0), number(|n| n >= 0.0));
+    let algorithm = ALGORITHM.choice(options, Algorithm::ALL)?;
+    let mut learner = Learner {
+        algorithm,
+        scales: false,
+        classes: Vec::new(),
+        rate: 0.0,
+        intercept_rate: 0.0,
+        l2: 0.0,
+        clip: 0.0,
+        positive_weight: 1.0,
+        window_rows: 0,
+        budget: 0.0,
+        only_better: false,
+    };
+    // Naive Bayes and boosted trees are insensitive to the scale of their inputs.
+    if !matches!(algorithm, NaiveBayes | BoostedTrees) {
+        learner.scales = SCALE.choice(options, [("standard", true), ("none", false)])?;
+        learner.rate = RATE.get(options, positive)?;
+    }
+    if matches!(algorithm, Linear | Logistic | Softmax) {
+        learner.intercept_rate = INTERCEPT_RATE.get(options, not_negative)?;
+        (learner.l2, learner.clip) = (L2.get(options, not_negative)?, CLIP.get(options, positive)?);
+    }
+    let mut classifies = matches!(algorithm, Logistic | Softmax | NaiveBayes);
+    if algorithm == BoostedTrees {
+        classifies = TASK.choice(options, [("classification", true), ("regression", false)])?;
+        learner.budget = BUDGET.get(options, number(|n| (0.1..=2.0).contains(&n)))?;
+        learner.only_better = IF.choice(options, [("always", false), ("better", true)])?;
+        learner.window_rows = WINDOW.get(options, count)?;
+        let most = WINDOW_VALUES_MAX / (model.inputs.len() as u64 + 1);
+        if learner.window_rows > most {
+            return Err(WINDOW.error(options, format!("option 'window.rows': at most {most} rows of this model fit")));
+        }
+    }
+    if algorithm == KMeans {
+        let clusters = CLUSTERS.get(options, |text| count(text).filter(|k| (2..=CLASSES_MAX as u64).contains(k)))?;
+        learner.classes = (0..clusters).map(|cluster| cluster.to_string()).collect();
+    }
+    if classifies {
+        learner.classes = CLASSES.get(options, classes)?;
+        match (learner.classes.len(), algorithm) {
+            (2, _) => learner.positive_weight = WEIGHT.get(options, positive)?,
+            (_, Softmax | NaiveBayes) => {}
+            _ => return Err(CLASSES.error(options, "this algorithm has two classes; 'softmax-regression' has more")),
+        }
+    }
+    Ok(learner)
+}
+
+fn count(text: &str) -> Option<u64> {
+    text.trim().parse().ok().filter(|count| *count > 0)
+}
+
+fn classes(text: &str) -> Option<Vec<String>> {
+    let classes: Vec<&str> = text.split(',').map(str::trim).collect();
+    let distinct: BTreeSet<&str> = classes.iter().copied().filter(|class| !class.is_empty()).collect();
+    let is_accepted = distinct.len() == classes.len() && (2..=CLASSES_MAX).contains(&classes.len());
+    is_accepted.then(|| classes.into_iter().map(Into::into).collect())
+}
+
+/// Maps each declared output to the learner's output that fills it.
+fn bindings(model: &Model, learner: &Learner) -> Result<Vec<String>, String> {
+    let is_float = |ty: &DataType| matches!(ty, DataType::Float32 | DataType::Float64);
+    let fields = &model.outputs.fields;
+    let (label, probabilities) = match *learner.graph_outputs() {
+        [value] if learner.classes.is_empty() => {
+            let is_one = matches!(&fields[..], [field] if is_float(&field.ty));
+            return if is_one {
+                Ok(vec![value.into()])
+            } else {
+                Err("a regression has one OUTPUT of type DOUBLE".into())
+            };
+        }
+        [label, probabilities] => (label, Some(probabilities)),
+        ref others => (others[0], None),
+    };
+    let numbers = learner.numbered_classes();
+    let fits = |ty: &DataType| match ty {
+        DataType::Array(item) => is_float(item) && probabilities.is_some(),
+        DataType::Float32 | DataType::Float64 => probabilities.is_some(),
+        DataType::Boolean => numbers.as_deref() == Some(&[0, 1]),
+        DataType::Int32 | DataType::Int64 => numbers.is_some(),
+        ty => *ty == DataType::String && numbers.is_none(),
+    };
+    if let Some(field) = fields.iter().find(|field| !fits(&field.ty)) {
+        let class = if numbers.is_some() { "BIGINT (or BOOLEAN for 0 and 1)" } else { "STRING" };
+        let more = probabilities.map_or("", |_| ", DOUBLE or ARRAY<DOUBLE> for probabilities");
+        return Err(format!("OUTPUT `{}` is {}, expected {class} for the class{more}", field.name, field.ty));
+    }
+    let classes = learner.classes.len();
+    let found = Model::by_type(&model.outputs, label, probabilities.unwrap_or_default(), classes);
+    found.ok_or_else(|| {
+        format!("the model gives {classes} probabilities, expected as many OUTPUTs for them, or an ARRAY")
+    })
+}
+
+fn publish(options: &mut Options) -> Result<Publish, OptionError> {
+    use PublishAction::*;
+    let causes = |text: &str| {
+        let words: BTreeSet<&str> = text.split(',').map(str::trim).filter(|word| !word.is_empty()).collect();
+        let (loss, drift) = (words.contains("loss"), words.contains("drift"));
+        (words.len() == usize::from(loss) + usize::from(drift)).then_some((loss, drift))
+    };
+    let (on_loss, on_drift) = ON.get(options, causes)?;
+    let action = ACTION.choice(options, [("promote", Promote), ("rollout", Rollout), ("register", Register)])?;
+    let given = |name: &&str| Some((name.to_string(), options.take(&format!("rollout.{name}"))?));
+    let rollout: BTreeMap<String, String> = rollout::OPTIONS.iter().filter_map(given).collect();
+    if !rollout.is_empty() && action != Rollout {
+        return Err(
+            ACTION.error(options, "options 'rollout.…' are given, expected 'publish.action' = 'rollout' with them")
+        );
+    }
+    rollout::plan(&rollout).map_err(|what| ACTION.error(options, what))?;
+    let (interval_ms, min_rows) = (INTERVAL.get(options, parse_duration_ms)?, MIN_ROWS.get(options, count)?);
+    Ok(Publish { interval_ms, on_loss, on_drift, min_rows, action, rollout })
+}

@@ -1,0 +1,129 @@
+//! `CREATE MODEL`, and the table functions that take a model.
+
+pub mod calls;
+pub mod learner;
+mod measures;
+
+use crate::contract::inspector::ModelInspector;
+use crate::logical::models::{Declared, Scoring};
+use crate::statement::tree::CreateModel;
+use crate::text::error::PlannerError;
+use ef_proto::connector::{Opt, OptionError, Options};
+use ef_proto::model::{CHAMPION, Reference, check_name};
+use ef_proto::plan::{Model, Score};
+use ef_proto::schema::{DataType, Field, Schema};
+
+const PROVIDERS: &str = "accepted: 'provider' = 'onnx' (a file), 'registry' or 'learn'";
+
+const NAME: Opt = Opt::new("name", Opt::TEXT, "The model's name in the registry, if that is another.");
+const ALIAS: Opt = Opt::new("alias", Opt::TEXT, "The alias whose version scores.").or(CHAMPION);
+const VERSION: Opt = Opt::new("version", Opt::COUNT, "This version scores, whatever the aliases are.");
+const OUTPUTS: Opt = Opt::new("onnx.outputs", Opt::TEXT, "The graph's output for each declared one.");
+const BATCH_ROWS: Opt =
+    Opt::new("onnx.batch-rows", "a number from 1 to 65536", "Rows in a call of the model.").or("1024");
+const SLOW: Opt =
+    Opt::new("guard.latency", Opt::DURATION, "A slower call counts for the guard `latency`.").or("100 ms");
+
+/// The options of the providers `registry` and `learn`.
+#[cfg(test)]
+pub const OPTIONS: &[&Opt] = &[&NAME, &ALIAS, &VERSION, &OUTPUTS, &BATCH_ROWS, &SLOW];
+
+pub fn create(files: &dyn ModelInspector, statement: &CreateModel) -> Result<Declared, PlannerError> {
+    let CreateModel { name, inputs, outputs, options, .. } = statement;
+    let place = |key: &str| *options.places.get(key).unwrap_or(&name.span);
+    let wrong = |message: String, hint: &str| Err(PlannerError::new(message, place("provider")).hint(hint));
+    let provider = match options.values.get("provider").map(String::as_str) {
+        Some(provider @ ("onnx" | "registry" | "learn")) => provider,
+        Some(other) => return wrong(format!("model provider '{other}'"), PROVIDERS),
+        None => return wrong(format!("model `{}` has no 'provider'", name.text), PROVIDERS),
+    };
+    if provider != "onnx" {
+        check_metadata(statement)?;
+        return of_registry(statement, provider).map_err(|error| {
+            let message = error.message.replacen("table", "model", 1).replacen("this table", "this model", 1);
+            PlannerError::new(message, place(&error.key))
+        });
+    }
+    if let Some((_, key)) = outputs.iter().find(|(_, key)| key.is_some()) {
+        let error =
+            PlannerError::new("a model in a file has no METADATA", key.as_ref().map_or(name.span, |key| key.span));
+        return Err(error.hint("accepted: 'provider' = 'registry', after `efctl model register`"));
+    }
+    let Some(path) = options.values.get("path") else {
+        return wrong(format!("model `{}` has no 'path'", name.text), "accepted: 'path' = 'model.onnx'");
+    };
+    let model = files
+        .inspect(path, inputs, &own_outputs(statement), &options.values)
+        .map_err(|error| PlannerError::new(format!("model `{}`: {error}", name.text), name.span))?;
+    Ok(Declared { model: Model { name: name.text.clone(), ..model }, scoring: None, training: None })
+}
+
+/// The outputs computed by the model's graph, as opposed to METADATA outputs.
+fn own_outputs(statement: &CreateModel) -> Schema {
+    Schema::new(statement.outputs.iter().filter(|(_, key)| key.is_none()).map(|(field, _)| field.clone()).collect())
+}
+
+fn check_metadata(statement: &CreateModel) -> Result<(), PlannerError> {
+    const ACCEPTED: &str = "accepted: version BIGINT METADATA, variant STRING METADATA";
+    for (field, key) in statement.outputs.iter().filter_map(|(field, key)| Some((field, key.as_ref()?))) {
+        match (key.text.as_str(), &field.ty) {
+            (Score::VERSION, DataType::Int64) | (Score::VARIANT, DataType::String) => {}
+            (text, ty) => {
+                return Err(
+                    PlannerError::new(format!("a model has no METADATA `{text}` {ty}"), key.span).hint(ACCEPTED)
+                );
+            }
+        }
+    }
+    match own_outputs(statement).fields.is_empty() {
+        true => Err(PlannerError::new("a model with METADATA outputs only", statement.name.span)),
+        false => Ok(()),
+    }
+}
+
+fn of_registry(statement: &CreateModel, provider: &str) -> Result<Declared, OptionError> {
+    let mut options = Options::new(&statement.name.text, statement.options.values.clone());
+    options.take("provider");
+    let path = NAME.take(&mut options).unwrap_or_else(|| statement.name.text.clone());
+    check_name("model", &path).map_err(|what| NAME.error(&options, what))?;
+    let version = VERSION.given(&mut options, |text| text.trim().parse().ok().filter(|number: &u32| *number > 0))?;
+    if version.is_some() && ALIAS.peek(&options).is_some() {
+        return Err(VERSION.error(&options, "'version' and 'alias' are both given, expected one of them"));
+    }
+    let alias = ALIAS.text(&mut options)?;
+    check_name("alias", &alias).map_err(|what| ALIAS.error(&options, what))?;
+    let reference = Reference {
+        model: path.clone(),
+        alias: if version.is_some() { String::new() } else { alias },
+        version: version.unwrap_or(0),
+        optional: provider == "learn" && version.is_none(),
+    };
+    // Outputs are NULL before the first version.
+    let nullable = |field: &Field| Field { nullable: true, ..field.clone() };
+    let bindings = OUTPUTS.take(&mut options).map(|names| names.split(',').map(|name| name.trim().into()).collect());
+    let model = Model {
+        name: statement.name.text.clone(),
+        provider: provider.into(),
+        path,
+        digest: String::new(),
+        inputs: statement.inputs.clone(),
+        outputs: Schema::new(own_outputs(statement).fields.iter().map(nullable).collect()),
+        bindings: bindings.unwrap_or_default(),
+        batch_rows: BATCH_ROWS
+            .get(&mut options, |text| text.parse().ok().filter(|rows| (1..=65_536).contains(rows)))?,
+    };
+    if !model.bindings.is_empty() && model.bindings.len() != model.outputs.len() {
+        let (found, declared) = (model.bindings.len(), model.outputs.len());
+        return Err(
+            OUTPUTS.error(&options, format!("'onnx.outputs' names {found} outputs for {declared} declared ones"))
+        );
+    }
+    let metadata =
+        statement.outputs.iter().map(|(_, key)| key.as_ref().map(|key| key.text.clone()).unwrap_or_default());
+    let (metadata, slow_ms) = (metadata.collect(), SLOW.duration_ms(&mut options)?);
+    let score = Score { reference, model: model.clone(), metadata, args: vec![], split_keys: vec![], slow_ms };
+    let outputs = statement.outputs.iter().map(|(field, _)| nullable(field)).collect();
+    let training = (provider == "learn").then(|| learner::training(&model, &mut options)).transpose()?;
+    options.finish()?;
+    Ok(Declared { model, scoring: Some(Scoring { score, outputs }), training })
+}

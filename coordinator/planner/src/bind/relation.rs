@@ -1,0 +1,135 @@
+//! Plans table functions in FROM as extension nodes on top of their planned input.
+
+use super::window::window;
+use super::{changelog, model, multiset, readings, recognize};
+use crate::logical::catalog::Table;
+use crate::logical::lookup::LookupSource;
+use crate::logical::models::Declared;
+use crate::logical::ttl;
+use crate::logical::unnest::scan;
+use crate::rewrite::sets::{EXCEPT_ALL, INTERSECT_ALL};
+use crate::rewrite::table_call::{Argument, ArgumentValue, TableCall};
+use crate::statement::table_functions::{Gives, TableFunction};
+use crate::statement::ttl::STATE_TTL;
+use crate::text::error::{PlannerError, near};
+use crate::text::token::span;
+use datafusion_common::{DFSchema, Result};
+use datafusion_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
+use datafusion_expr::{LogicalPlan, LogicalPlanBuilder};
+use datafusion_sql::sqlparser::ast::{ObjectName, ObjectNamePart, Spanned, TableFactor};
+use ef_connectors::connector::Use;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The table function calls of one query, collected while it was rewritten.
+#[derive(Debug)]
+pub struct TableCalls {
+    pub calls: Vec<TableCall>,
+    pub models: BTreeMap<String, Arc<Declared>>,
+    /// The tables that a lookup join may name.
+    pub tables: BTreeMap<String, Arc<Table>>,
+    /// The catalog's time zone.
+    pub zone: Option<String>,
+}
+
+impl RelationPlanner for TableCalls {
+    fn plan_relation(
+        &self,
+        relation: TableFactor,
+        context: &mut dyn RelationPlannerContext,
+    ) -> Result<RelationPlanning> {
+        if let TableFactor::UNNEST { alias, array_exprs, with_ordinality, .. } = &relation {
+            let at = span(relation.span());
+            let [array] = array_exprs.as_slice() else {
+                return Err(PlannerError::new("UNNEST takes one array or map", at).into());
+            };
+            let array = context.sql_expr_to_logical_expr(array.clone(), &DFSchema::empty())?;
+            let plan = scan(array, *with_ordinality, at)?;
+            return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias.clone()))));
+        }
+        let TableFactor::Table { name, alias, args: None, version, .. } = &relation else {
+            return Ok(RelationPlanning::Original(Box::new(relation)));
+        };
+        if version.is_some() {
+            let plan = match self.is_looked_up(name) {
+                true => self.lookup(name)?,
+                false => {
+                    let mut plain = relation.clone();
+                    if let TableFactor::Table { version, alias, .. } = &mut plain {
+                        (*version, *alias) = (None, None);
+                    }
+                    context.plan(plain)?
+                }
+            };
+            return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias.clone()))));
+        }
+        let Some(call) = TableCall::by_reference(name).and_then(|n| self.calls.get(n)) else {
+            return Ok(RelationPlanning::Original(Box::new(relation)));
+        };
+        let input = context.plan(call.input.clone())?;
+        let planned = match call.function.as_str() {
+            "MATCH_RECOGNIZE" => match &call.recognize {
+                Some(recognize) => recognize::plan(call, recognize, input, context),
+                None => Err(PlannerError::new("MATCH_RECOGNIZE without a pattern", call.span)),
+            },
+            STATE_TTL => match call.args.as_slice() {
+                [Argument { value: ArgumentValue::Number(ms), .. }] => Ok(ttl::node(input, *ms)),
+                _ => Err(PlannerError::new("a hint without its time", call.span)),
+            },
+            EXCEPT_ALL | INTERSECT_ALL => {
+                let other = call.other.clone().map(|other| context.plan(other)).transpose()?;
+                let other = other.unwrap_or_else(|| input.clone());
+                let plan = multiset::plan(&call.function, input, other, call.span)?;
+                return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias.clone()))));
+            }
+            name => match TableFunction::of(name) {
+                Some(TableFunction { gives: Gives::Windows(make), parameters, .. }) => {
+                    window(call, parameters, *make, input, self.zone.clone())
+                }
+                Some(TableFunction { gives: Gives::Model(function), .. }) => {
+                    model::calls::plan(*function, call, input, &self.models, self.zone.clone())
+                }
+                Some(TableFunction { gives: Gives::Changelog, .. }) => changelog::plan(call, input),
+                Some(TableFunction { gives: Gives::Resampled, .. }) => {
+                    readings::resample(call, input, self.zone.clone())
+                }
+                Some(TableFunction { gives: Gives::EventTime, .. }) => readings::set_event_time(call, input),
+                None => Err(PlannerError::new(format!("table function `{name}` does not exist"), call.span)),
+            },
+        };
+        Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(planned?, alias.clone()))))
+    }
+}
+
+fn can_be_looked_up(connector: &str) -> bool {
+    ef_connectors::names(Use::LookedUp).any(|name| name == connector)
+}
+
+impl TableCalls {
+    /// Whether FOR SYSTEM_TIME AS OF on this table is a lookup join against an external server, rather than a temporal join.
+    fn is_looked_up(&self, name: &ObjectName) -> bool {
+        let [ObjectNamePart::Identifier(ident)] = name.0.as_slice() else { return true };
+        self.tables.get(&ident.value).is_some_and(|table| can_be_looked_up(table.connector()))
+    }
+
+    /// Plans the right side of a lookup join.
+    fn lookup(&self, name: &ObjectName) -> Result<LogicalPlan> {
+        let at = span(name.span());
+        let text = match name.0.as_slice() {
+            [ObjectNamePart::Identifier(ident)] => ident.value.clone(),
+            _ => name.to_string(),
+        };
+        let Some(table) = self.tables.get(&text) else {
+            let error = PlannerError::new(format!("`{text}` is not a table that can be looked up"), at);
+            return Err(error.hint(near(&text, self.tables.keys().map(String::as_str))).into());
+        };
+        let connector = table.connector();
+        if !can_be_looked_up(connector) {
+            let known: Vec<String> = ef_connectors::names(Use::LookedUp).map(|known| format!("'{known}'")).collect();
+            let message = format!("table `{text}` with 'connector' = '{connector}' cannot be looked up");
+            let hint = format!("accepted: FOR SYSTEM_TIME AS OF with a table on {}", known.join(" or "));
+            return Err(PlannerError::new(message, at).hint(hint).into());
+        }
+        LogicalPlanBuilder::scan(text, Arc::new(LookupSource::new(table.clone())), None)?.build()
+    }
+}

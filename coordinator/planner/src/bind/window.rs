@@ -1,0 +1,58 @@
+//! Plans calls of the windowing table functions.
+
+use super::columns::{find, time_attribute};
+use crate::logical::nodes::WindowTvf;
+use crate::rewrite::table_call::{ArgumentValue, TableCall};
+use crate::statement::table_functions::{Parameter, ParameterKind};
+use crate::text::diagnose::from_datafusion;
+use crate::text::error::PlannerError;
+use datafusion_common::Result;
+use datafusion_expr::{Extension, LogicalPlan};
+use ef_proto::plan::Window;
+use std::sync::Arc;
+
+/// Plans a call of a window function. `make` builds the window from its intervals, and `zone` is the session's time zone.
+pub fn window(
+    call: &TableCall,
+    parameters: &[Parameter],
+    make: fn([i64; 3]) -> Window,
+    input: LogicalPlan,
+    zone: Option<String>,
+) -> Result<LogicalPlan, PlannerError> {
+    let name = &call.function;
+    let (mut column, mut lengths) = (None, Vec::new());
+    for arg in &call.args {
+        match &arg.value {
+            ArgumentValue::Descriptor(columns) => column = Some((columns, arg.span)),
+            ArgumentValue::Number(millis) => lengths.push((*millis, arg.span)),
+            ArgumentValue::Model(_) | ArgumentValue::Words(_) | ArgumentValue::Text(_) => {}
+        }
+    }
+    let Some([ident]) = column.map(|(columns, _)| columns.as_slice()) else {
+        let at = column.map_or(call.span, |(_, at)| at);
+        return Err(PlannerError::new(format!("{name} takes one time column"), at).hint("accepted: DESCRIPTOR(ts)"));
+    };
+    let time = time_attribute(&input, ident)?;
+    // Only offsets may be zero or negative.
+    let intervals = parameters.iter().filter(|(_, kind)| matches!(kind, ParameterKind::Number(_)));
+    let mandatory: Vec<&str> = intervals.map(|(name, _)| *name).collect();
+    if let Some((_, at)) = lengths.iter().take(mandatory.len()).find(|(millis, _)| *millis <= 0) {
+        return Err(PlannerError::new(format!("{name} with a length of zero or less"), *at)
+            .hint("accepted: an INTERVAL of at least one millisecond"));
+    }
+    if let ([part, _], [(length, _), (size, at), ..]) = (mandatory.as_slice(), lengths.as_slice())
+        && size % length != 0
+    {
+        let what = part.to_lowercase();
+        return Err(PlannerError::new(format!("{name}: the size is not a multiple of the {what}"), *at)
+            .hint(format!("accepted: {what} first, then a size that it divides")));
+    }
+    let length = |at: usize| lengths.get(at).map_or(0, |(millis, _)| *millis);
+    let window = make([length(0), length(1), length(2)]);
+    // Windows follow UTC, unless the session has another time zone.
+    let zone = zone.or(Some("UTC".into()));
+    let partition_by = call.partition_by.iter().map(|ident| find(&input, ident)).collect::<Result<Vec<_>, _>>()?;
+    let node = WindowTvf::try_new(input, window, time, partition_by, call.span, zone)
+        .map_err(|error| from_datafusion(error, call.span))?;
+    Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
+}

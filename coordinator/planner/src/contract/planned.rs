@@ -1,0 +1,59 @@
+//! The result of planning, and its encoding in standalone binaries and in messages to devices.
+
+use crate::replace::bridges::Bridges;
+use crate::replace::meaning::{self, Meanings};
+use ef_proto::error::Error;
+use ef_proto::place::Tier;
+use ef_proto::plan::{Heir, Plan};
+use ef_proto::wire::generated::control;
+
+/// The result of planning: the part of a job that one tier and site runs.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Planned {
+    /// The plan of this part. It has no operators if the whole job runs elsewhere.
+    pub plan: Plan,
+    /// A notice for each part of the file that is ignored.
+    pub notices: Vec<String>,
+    /// The tiers that run parts of the job, lowest first. Empty if the job is not divided.
+    pub tiers: Vec<Tier>,
+    /// The bridges between the parts.
+    pub bridges: Bridges,
+    /// Whether an earlier edition may produce different operators.
+    pub is_corrected: bool,
+    /// The meaning of each operator's state, for all parts of the job.
+    pub meanings: Meanings,
+}
+
+impl Planned {
+    pub fn to_wire(&self) -> control::Planned {
+        let Planned { plan, notices, tiers, bridges, is_corrected, meanings } = self;
+        control::Planned {
+            plan: plan.encode(),
+            notices: notices.clone(),
+            tiers: tiers.iter().map(|tier| tier.name().into()).collect(),
+            bridges: serde_json::to_string(bridges).expect("plain data"),
+            is_corrected: *is_corrected,
+            meanings: serde_json::to_string(meanings).expect("plain data"),
+        }
+    }
+
+    pub fn from_wire(planned: control::Planned) -> Result<Planned, Error> {
+        let control::Planned { plan, notices, tiers, bridges, is_corrected, meanings } = planned;
+        let unknown = |what: &dyn std::fmt::Display| Error::invalid(format!("the plan cannot be decoded: {what}"));
+        let tier = |name: &String| Tier::parse(name).ok_or_else(|| unknown(&format_args!("`{name}` is not a tier")));
+        Ok(Planned {
+            plan: Plan::decode(&plan)?,
+            notices,
+            tiers: tiers.iter().map(tier).collect::<Result<_, _>>()?,
+            bridges: serde_json::from_str(&bridges).map_err(|error| unknown(&error))?,
+            is_corrected,
+            meanings: serde_json::from_str(&meanings).map_err(|error| unknown(&error))?,
+        })
+    }
+}
+
+/// The operators of this part that inherit state from the old revision. Operators that exist in both revisions are not
+/// listed: they keep all their state.
+pub fn heirs(old: &Planned, new: &Planned) -> Vec<Heir> {
+    meaning::heirs((&old.plan, &old.meanings), (&new.plan, &new.meanings))
+}

@@ -1,0 +1,186 @@
+//! The functions that a query may call: the worker's built-in functions under Flink's names, aggregates with Flink's
+//! result types, and those DataFusion functions that have Flink's semantics.
+//!
+//! The planner never evaluates a built-in function. DataFusion's constant folder tries, gets an error, and keeps the call.
+
+pub mod builtin;
+pub mod figure;
+pub mod known;
+pub mod names;
+
+use crate::contract::edition::{Edition, since};
+use crate::text::types::closed;
+use arrow_schema::{DataType as Arrow, Field, FieldRef};
+use builtin::Core;
+use datafusion_common::{DataFusionError, Result, ScalarValue};
+use datafusion_expr::function::AccumulatorArgs;
+use datafusion_expr::simplify::{ExprSimplifyResult, SimplifyContext};
+use datafusion_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
+    ScalarUDFImpl, Signature, Volatility,
+};
+use ef_proto::function::{Builtin, decimal};
+use ef_proto::plan::AggregateFunction;
+use ef_proto::schema::DataType;
+use std::collections::HashMap;
+use std::sync::{Arc, LazyLock};
+
+/// All functions that a rewritten query may name, by lower-case name. Users reach them only through Flink's names.
+pub struct Library {
+    pub scalars: HashMap<String, Arc<ScalarUDF>>,
+    pub aggregates: HashMap<String, Arc<AggregateUDF>>,
+}
+
+pub static LIBRARY: LazyLock<Library> = LazyLock::new(|| {
+    let mut scalars = HashMap::new();
+    let theirs = datafusion_functions::all_default_functions()
+        .into_iter()
+        .chain(datafusion_functions_nested::all_default_nested_functions());
+    for function in theirs {
+        if CLOCKS.contains(&function.name()) {
+            continue;
+        }
+        for alias in function.aliases() {
+            scalars.insert(alias.to_lowercase(), function.clone());
+        }
+        scalars.insert(function.name().to_lowercase(), function);
+    }
+    for builtin in Builtin::ALL {
+        scalars.insert(builtin.name().into(), Arc::new(ScalarUDF::from(Core::new(*builtin))));
+    }
+    let mut aggregates = HashMap::new();
+    for function in AggregateFunction::ALL {
+        let aggregate = Arc::new(AggregateUDF::from(FlinkAggregate::new(*function)));
+        aggregates.extend(function.sql_names().iter().map(|name| (name.to_lowercase(), aggregate.clone())));
+    }
+    aggregates.insert(figure::FIGURE.into(), Arc::new(AggregateUDF::from(figure::Aggregate::default())));
+    Library { scalars, aggregates }
+});
+
+/// DataFusion's clock functions, which are excluded because they return one time for the whole query. Flink's names map
+/// to [`Builtin::CurrentTimestamp`] instead.
+const CLOCKS: [&str; 4] = ["now", "current_date", "current_time", "today"];
+
+impl ScalarUDFImpl for Core {
+    fn name(&self) -> &str {
+        self.builtin.name()
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn coerce_types(&self, args: &[Arrow]) -> Result<Vec<Arrow>> {
+        let args = args.iter().map(closed).collect::<Result<Vec<_>>>()?;
+        let accepted = self.accepted(args.clone());
+        self.builtin.result(&accepted).map_err(|what| self.refuse(&what, &args))?;
+        Ok(accepted.iter().map(DataType::to_arrow).collect())
+    }
+
+    fn return_type(&self, args: &[Arrow]) -> Result<Arrow> {
+        let args = self.accepted(args.iter().map(closed).collect::<Result<Vec<_>>>()?);
+        let ty = self.builtin.result(&args).map_err(|what| self.refuse(&what, &args))?;
+        // The first edition kept the argument's type for SIGN, although a DECIMAL(2, 2) cannot hold 1.
+        if self.builtin == Builtin::Sign && ty != args[0] && !since(Edition::Second) {
+            return Ok(args[0].to_arrow());
+        }
+        Ok(ty.to_arrow())
+    }
+
+    /// Rounding a decimal to a literal number of digits gives a result with that scale.
+    fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
+        if let Some(known) = known::result(self, &args)? {
+            return Ok(known);
+        }
+        let types: Vec<Arrow> = args.arg_fields.iter().map(|field| field.data_type().clone()).collect();
+        let digits = match args.scalar_arguments {
+            [_] => Some(0),
+            [_, Some(ScalarValue::Int64(digits))] => *digits,
+            _ => None,
+        };
+        let ty = match (self.builtin, types.first(), digits) {
+            (Builtin::Round | Builtin::Truncate, Some(Arrow::Decimal128(precision, scale)), Some(digits)) => {
+                decimal::rounded(*precision, *scale, digits).to_arrow()
+            }
+            _ => self.return_type(&types)?,
+        };
+        Ok(Arc::new(known::marked(Field::new(self.name(), ty, true), |marks| self.builtin.is(marks))))
+    }
+
+    fn simplify(&self, args: Vec<Expr>, context: &SimplifyContext) -> Result<ExprSimplifyResult> {
+        known::simplified(self, args, context)
+    }
+
+    fn invoke_with_args(&self, _args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        Err(DataFusionError::NotImplemented(format!("{} is evaluated by the worker", self.name())))
+    }
+}
+
+/// An aggregate with Flink's result type. Arguments keep their types: no cast to DOUBLE before an AVG.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct FlinkAggregate {
+    function: AggregateFunction,
+    name: String,
+    signature: Signature,
+}
+
+impl FlinkAggregate {
+    fn new(function: AggregateFunction) -> FlinkAggregate {
+        let signature = Signature::user_defined(Volatility::Immutable);
+        FlinkAggregate { function, name: function.sql().to_lowercase(), signature }
+    }
+
+    fn result(&self, args: &[DataType]) -> Result<DataType> {
+        let name = self.function.sql();
+        let [arg] = args else {
+            return Err(DataFusionError::Plan(format!("{name} takes one argument, found {}", args.len())));
+        };
+        let refused = |accepted| DataFusionError::Plan(format!("{name} takes {accepted}, found ({arg})"));
+        self.function.result(arg).map_err(refused)
+    }
+}
+
+impl AggregateUDFImpl for FlinkAggregate {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn coerce_types(&self, args: &[Arrow]) -> Result<Vec<Arrow>> {
+        let args = args.iter().map(closed).collect::<Result<Vec<_>>>()?;
+        self.result(&args)?;
+        Ok(args.iter().map(DataType::to_arrow).collect())
+    }
+
+    fn return_type(&self, args: &[Arrow]) -> Result<Arrow> {
+        let args = args.iter().map(closed).collect::<Result<Vec<_>>>()?;
+        Ok(self.result(&args)?.to_arrow())
+    }
+
+    fn return_field(&self, args: &[FieldRef]) -> Result<FieldRef> {
+        let types: Vec<Arrow> = args.iter().map(|field| field.data_type().clone()).collect();
+        let field = Field::new(self.name(), self.return_type(&types)?, self.is_nullable());
+        Ok(Arc::new(known::aggregated(self.function, field, args)))
+    }
+
+    fn is_nullable(&self) -> bool {
+        self.function != AggregateFunction::Count
+    }
+
+    /// The aggregate's result for empty input, which a scalar subquery may have.
+    fn default_value(&self, ty: &Arrow) -> Result<ScalarValue> {
+        if self.function == AggregateFunction::Count { ScalarValue::new_zero(ty) } else { ScalarValue::try_from(ty) }
+    }
+
+    fn accumulator(&self, _args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        Err(DataFusionError::NotImplemented(format!("{} is evaluated by the worker", self.name())))
+    }
+}
+
+/// Builds a call of a built-in function.
+pub fn core(builtin: Builtin, args: Vec<Expr>) -> Expr {
+    LIBRARY.scalars[builtin.name()].call(args)
+}

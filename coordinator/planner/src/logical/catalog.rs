@@ -1,0 +1,191 @@
+//! The catalog of a file's DDL: tables, views, models and functions. Names are case-sensitive, as in Flink.
+//!
+//! Connectors and their options are not validated here: options remain strings until lowering parses them for a source or a sink.
+
+use super::models::Declared;
+use super::udf::Functions;
+use crate::statement::ttl::Ttls;
+use crate::text::error::{PlannerError, Span};
+use crate::text::types::Fit;
+use arrow_schema::{Fields, Schema as ArrowSchema, SchemaRef};
+use datafusion_expr::{Expr, LogicalPlan, TableSource};
+use ef_proto::connector::{OptionError, SITE};
+use ef_proto::schema::{Field, Schema};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// All objects declared so far, by name. Models and functions each have their own namespace; tables and views share one.
+#[derive(Clone, Debug, Default)]
+pub struct Catalog {
+    pub tables: BTreeMap<String, Arc<Table>>,
+    pub views: BTreeMap<String, View>,
+    pub models: BTreeMap<String, Arc<Declared>>,
+    pub functions: Functions,
+    pub ttls: Ttls,
+    /// `SET 'table.local-time-zone'`, where it is not UTC.
+    pub zone: Option<String>,
+}
+
+/// A table declared by `CREATE TABLE`.
+#[derive(Clone, Debug)]
+pub struct Table {
+    pub name: String,
+    /// The columns, in declared order.
+    pub columns: Vec<Column>,
+    pub watermark: Option<Watermark>,
+    /// Empty without a `PRIMARY KEY … NOT ENFORCED`.
+    pub primary_key: Vec<String>,
+    pub partitioned_by: Vec<String>,
+    /// The `WITH` map as written.
+    pub options: BTreeMap<String, String>,
+    /// The position of the statement.
+    pub span: Span,
+    /// The position of each option's key.
+    pub option_places: BTreeMap<String, Span>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Column {
+    pub field: Field,
+    /// How values are truncated or padded to the declared length when written.
+    pub fit: Fit,
+    pub kind: ColumnKind,
+}
+
+#[derive(Clone, Debug)]
+pub enum ColumnKind {
+    /// Read and written by the connector and format.
+    Physical,
+    /// `METADATA [FROM 'key'] [VIRTUAL]`; virtual columns are not written.
+    Metadata { key: String, virtual_: bool },
+    /// `name AS expr`. The expression is over physical and metadata columns (unqualified names): references to other
+    /// computed columns are already replaced.
+    Computed { expr: Expr, text: String },
+    /// `name AS PROCTIME()`: a processing-time attribute.
+    Proctime,
+}
+
+/// A table's `WATERMARK FOR column AS expr` clause.
+#[derive(Clone, Debug)]
+pub struct Watermark {
+    /// A column of the table, of any kind except Proctime.
+    pub column: String,
+    /// An expression of the column's type over physical and metadata columns (unqualified names).
+    pub expr: Expr,
+    /// The delay when the expression is `column` (0) or `column - INTERVAL …`.
+    pub delay_ms: Option<i64>,
+}
+
+impl Watermark {
+    pub fn reads(&self, column: &str) -> bool {
+        self.column == column || self.expr.column_refs().iter().any(|read| read.name == column)
+    }
+}
+
+/// A view declared by `CREATE VIEW`. Its plan is analysed at the declaration, so that errors point there.
+#[derive(Clone, Debug)]
+pub struct View {
+    pub plan: Arc<LogicalPlan>,
+}
+
+impl Table {
+    /// All columns, in declared order: what a query sees.
+    pub fn schema(&self) -> Schema {
+        Schema::new(self.columns.iter().map(|column| column.field.clone()).collect())
+    }
+
+    /// The columns that the format reads or writes.
+    pub fn physical(&self) -> Schema {
+        let physical = self.columns.iter().filter(|column| matches!(column.kind, ColumnKind::Physical));
+        Schema::new(physical.map(|column| column.field.clone()).collect())
+    }
+
+    /// Metadata columns with their keys, in declared order.
+    pub fn metadata(&self) -> Vec<(Field, String)> {
+        let keyed = |column: &Column| match &column.kind {
+            ColumnKind::Metadata { key, .. } => Some((column.field.clone(), key.clone())),
+            _ => None,
+        };
+        self.columns.iter().filter_map(keyed).collect()
+    }
+
+    /// The columns that an INSERT fills: physical ones and metadata that is not virtual.
+    pub fn sink_schema(&self) -> Schema {
+        let written = |column: &&Column| {
+            matches!(column.kind, ColumnKind::Physical | ColumnKind::Metadata { virtual_: false, .. })
+        };
+        Schema::new(self.columns.iter().filter(written).map(|column| column.field.clone()).collect())
+    }
+
+    /// An error at the position of the option, or of the table if the option is missing.
+    pub fn option_error(&self, error: OptionError) -> PlannerError {
+        PlannerError::new(error.message, self.place_of(&error.key))
+    }
+
+    /// The position of an option in the SQL, or of the table if it lacks the option.
+    pub fn place_of(&self, option: &str) -> Span {
+        *self.option_places.get(option).unwrap_or(&self.span)
+    }
+
+    /// The option 'connector'; empty if it is missing.
+    pub fn connector(&self) -> &str {
+        self.options.get("connector").map_or("", String::as_str)
+    }
+
+    /// A notice if a clause of the statement has no effect.
+    pub fn notice(&self) -> Option<String> {
+        let column = self.partitioned_by.first()?;
+        Some(format!(
+            "line {}: table `{}`: PARTITIONED BY has no effect: `{column}` is written into the rows; to read it from paths like \
+             {column}=…, use METADATA FROM 'file.path' and REGEXP_EXTRACT",
+            self.span.line, self.name
+        ))
+    }
+
+    /// Whether a column holds the name of the site that reads the row. For a `bridge` such a column holds the name of
+    /// the site that sent the row.
+    pub fn names_site(&self, column: &Column) -> bool {
+        self.connector() != "bridge" && matches!(&column.kind, ColumnKind::Metadata { key, .. } if key == SITE)
+    }
+
+    pub fn column(&self, name: &str) -> Option<&Column> {
+        self.columns.iter().find(|column| column.field.name == name)
+    }
+}
+
+/// Marks columns of type TIMESTAMP(0) in the logical plan.
+pub const WHOLE_SECONDS: &str = "whole seconds";
+
+/// A table as a DataFusion table source. Filters are not pushed down into it: the source operator only reads.
+#[derive(Debug)]
+pub struct PlannerTable {
+    pub table: Arc<Table>,
+    schema: SchemaRef,
+}
+
+impl PlannerTable {
+    pub fn new(table: Arc<Table>) -> PlannerTable {
+        // A timestamp that is cast to STRING has as many digits as its column declares.
+        let plain = table.schema().to_arrow();
+        let marked = plain.fields().iter().zip(&table.columns).map(|(field, column)| match column.fit {
+            Fit::Digits(_) => {
+                Arc::new(field.as_ref().clone().with_metadata([(WHOLE_SECONDS.into(), String::new())].into()))
+            }
+            _ => field.clone(),
+        });
+        let schema = Arc::new(ArrowSchema::new(marked.collect::<Fields>()));
+        PlannerTable { table, schema }
+    }
+}
+
+impl TableSource for PlannerTable {
+    fn schema(&self) -> SchemaRef {
+        self.schema.clone()
+    }
+}
+
+/// The table that `plan` reads as a stream, if it is a scan.
+pub fn scanned(plan: &LogicalPlan) -> Option<&Table> {
+    let LogicalPlan::TableScan(scan) = plan else { return None };
+    Some(&scan.source.downcast_ref::<PlannerTable>()?.table)
+}

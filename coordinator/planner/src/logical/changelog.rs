@@ -1,0 +1,86 @@
+//! Logical plan node for `TO_CHANGELOG` and `FROM_CHANGELOG`, which convert the row kind to a column and back.
+
+use crate::text::error::Span;
+use datafusion_common::{DFSchema, DFSchemaRef, DataFusionError, Result};
+use datafusion_expr::{Expr, LogicalPlan, UserDefinedLogicalNodeCore};
+use ef_proto::schema::{DataType, Field, RowKind};
+use std::cmp::Ordering;
+use std::collections::HashMap;
+use std::fmt;
+use std::hash::Hash;
+use std::sync::Arc;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Direction {
+    /// Changelog rows become insert-only rows, with the row kind as the first column. Row kinds without a mapping are dropped.
+    To,
+    /// Insert-only rows become changelog rows, and the row kind column is removed.
+    From,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ChangelogNode {
+    pub input: Arc<LogicalPlan>,
+    pub direction: Direction,
+    pub column: String,
+    /// The column's value for each kind of row. In FROM_CHANGELOG several values may mean one kind.
+    pub words: Vec<(RowKind, String)>,
+    pub schema: DFSchemaRef,
+    /// The position of the call.
+    pub span: Span,
+}
+
+impl ChangelogNode {
+    pub fn try_new(
+        input: LogicalPlan,
+        direction: Direction,
+        column: String,
+        words: Vec<(RowKind, String)>,
+        span: Span,
+    ) -> Result<ChangelogNode> {
+        let rows = input.schema().iter().map(|(table, field)| (table.cloned(), field.clone()));
+        let fields: Vec<_> = match direction {
+            Direction::To => {
+                let first = Field::new(&column, DataType::String, false).to_arrow();
+                std::iter::once((None, Arc::new(first))).chain(rows).collect()
+            }
+            Direction::From => rows.filter(|(_, field)| *field.name() != column).collect(),
+        };
+        let schema = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?);
+        Ok(ChangelogNode { input: Arc::new(input), direction, column, words, schema, span })
+    }
+}
+
+impl UserDefinedLogicalNodeCore for ChangelogNode {
+    fn name(&self) -> &str {
+        "Changelog"
+    }
+
+    fn inputs(&self) -> Vec<&LogicalPlan> {
+        vec![&self.input]
+    }
+
+    fn schema(&self) -> &DFSchemaRef {
+        &self.schema
+    }
+
+    fn expressions(&self) -> Vec<Expr> {
+        vec![]
+    }
+
+    fn fmt_for_explain(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        write!(f, "Changelog: {:?} `{}`", self.direction, self.column)
+    }
+
+    fn with_exprs_and_inputs(&self, _exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<ChangelogNode> {
+        let input = inputs.into_iter().next();
+        let input = input.ok_or_else(|| DataFusionError::Internal("a changelog without its input".into()))?;
+        ChangelogNode::try_new(input, self.direction, self.column.clone(), self.words.clone(), self.span)
+    }
+}
+
+impl PartialOrd for ChangelogNode {
+    fn partial_cmp(&self, other: &ChangelogNode) -> Option<Ordering> {
+        (self == other).then_some(Ordering::Equal)
+    }
+}

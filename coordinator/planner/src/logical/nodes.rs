@@ -1,0 +1,329 @@
+//! Two nodes that DataFusion lacks: a window table-valued function, and a table function that is one operator.
+//!
+//! Both only append columns to their input, so DataFusion's rules may prune columns below them. Columns are stored as
+//! expressions, not as positions, because the optimizer reorders inputs; [`WindowTvf::time_index`] and
+//! [`OperatorNode::arg_indices`] return the current positions.
+
+use crate::text::error::Span;
+use arrow_schema::Field as ArrowField;
+use datafusion_common::{Column, DFSchema, DFSchemaRef, DataFusionError, Result, TableReference};
+use datafusion_expr::{Expr, InvariantLevel, LogicalPlan, UserDefinedLogicalNodeCore};
+use ef_proto::plan::{OperatorKind, Window, bound_types};
+use ef_proto::schema::{DataType, Field};
+use std::cmp::Ordering;
+use std::collections::{HashMap, HashSet};
+use std::fmt;
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+/// The time attribute of a window TVF: event time or processing time.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum TimeAttribute {
+    /// A column of the input that carries a watermark.
+    Event(Column),
+    /// The descriptor named a `PROCTIME()` column.
+    Processing(Column),
+}
+
+impl TimeAttribute {
+    pub fn column(&self) -> &Column {
+        match self {
+            TimeAttribute::Event(column) | TimeAttribute::Processing(column) => column,
+        }
+    }
+}
+
+/// `TABLE(TUMBLE|HOP|CUMULATE|SESSION(…))`: the input's columns, then `window_start`, `window_end`, `window_time`.
+/// A name that the input already has gets the suffix 0.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct WindowTvf {
+    pub input: Arc<LogicalPlan>,
+    pub window: Window,
+    pub time: TimeAttribute,
+    /// `PARTITION BY` of a SESSION; empty for the others.
+    pub partition_by: Vec<Column>,
+    pub schema: DFSchemaRef,
+    /// The position of the call.
+    pub span: Span,
+    /// The time zone to which windows over TIMESTAMP_LTZ are aligned. None: UTC.
+    pub zone: Option<String>,
+}
+
+/// Names of the window columns, which follow the columns of the input.
+pub const WINDOW_COLUMNS: [&str; 3] = ["window_start", "window_end", "window_time"];
+
+impl WindowTvf {
+    pub fn try_new(
+        input: LogicalPlan,
+        window: Window,
+        time: TimeAttribute,
+        partition_by: Vec<Column>,
+        span: Span,
+        zone: Option<String>,
+    ) -> Result<WindowTvf> {
+        let at = input.schema().index_of_column(time.column())?;
+        let ltz = match DataType::from_arrow(input.schema().field(at).data_type()) {
+            Some(DataType::Timestamp(_)) => false,
+            Some(DataType::TimestampLtz(_)) => true,
+            _ => return Err(DataFusionError::Plan(format!("`{}` is not a timestamp", time.column().name))),
+        };
+        let zone = zone.filter(|_| ltz);
+        // Window bounds have millisecond precision, whatever that of the time column. With a time zone the bounds are
+        // local times, as in Flink.
+        let types = bound_types(ltz, zone.is_some());
+        let added = WINDOW_COLUMNS.iter().zip(types).map(|(name, ty)| ArrowField::new(*name, ty.to_arrow(), false));
+        let schema = append(input.schema(), added.collect())?;
+        Ok(WindowTvf { input: Arc::new(input), window, time, partition_by, schema, span, zone })
+    }
+
+    /// Position of the time column in the input.
+    pub fn time_index(&self) -> Result<usize> {
+        self.input.schema().index_of_column(self.time.column())
+    }
+
+    /// Positions of the `PARTITION BY` columns in the input.
+    pub fn partition_indices(&self) -> Result<Vec<usize>> {
+        self.partition_by.iter().map(|column| self.input.schema().index_of_column(column)).collect()
+    }
+
+    /// Position of `window_start` in the output; `window_end` and `window_time` follow.
+    pub fn window_start_index(&self) -> usize {
+        self.input.schema().fields().len()
+    }
+}
+
+impl UserDefinedLogicalNodeCore for WindowTvf {
+    fn name(&self) -> &str {
+        "WindowTvf"
+    }
+
+    fn inputs(&self) -> Vec<&LogicalPlan> {
+        vec![&self.input]
+    }
+
+    fn schema(&self) -> &DFSchemaRef {
+        &self.schema
+    }
+
+    fn check_invariants(&self, _check: InvariantLevel) -> Result<()> {
+        self.time_index().map(|_| ())
+    }
+
+    fn expressions(&self) -> Vec<Expr> {
+        std::iter::once(self.time.column()).chain(&self.partition_by).cloned().map(Expr::Column).collect()
+    }
+
+    fn prevent_predicate_push_down_columns(&self) -> HashSet<String> {
+        // Session windows depend on every row of their key, so only predicates on the partition keys may be pushed down.
+        let partition: HashSet<&str> = self.partition_by.iter().map(|c| c.name.as_str()).collect();
+        let session = matches!(self.window, Window::Session { .. });
+        let first_added = self.window_start_index();
+        self.schema
+            .fields()
+            .iter()
+            .enumerate()
+            .filter(|(i, field)| *i >= first_added || session && !partition.contains(field.name().as_str()))
+            .map(|(_, field)| field.name().clone())
+            .collect()
+    }
+
+    fn fmt_for_explain(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        write!(f, "WindowTvf: {:?} on {}", self.window, self.time.column())?;
+        if let TimeAttribute::Processing(_) = self.time {
+            f.write_str(" (processing time)")?;
+        }
+        self.partition_by.iter().try_for_each(|column| write!(f, " by {column}"))
+    }
+
+    fn with_exprs_and_inputs(&self, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<WindowTvf> {
+        let mut columns = columns(exprs)?.into_iter();
+        let (Some(time), Some(input)) = (columns.next(), inputs.into_iter().next()) else {
+            return Err(DataFusionError::Internal("a window function needs its input and time column".into()));
+        };
+        let time = match self.time {
+            TimeAttribute::Event(_) => TimeAttribute::Event(time),
+            TimeAttribute::Processing(_) => TimeAttribute::Processing(time),
+        };
+        WindowTvf::try_new(input, self.window.clone(), time, columns.collect(), self.span, self.zone.clone())
+    }
+
+    fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
+        let mut needed = self.partition_indices().ok()?;
+        needed.push(self.time_index().ok()?);
+        Some(vec![below(output_columns, needed, self.window_start_index())])
+    }
+}
+
+impl PartialOrd for WindowTvf {
+    fn partial_cmp(&self, other: &WindowTvf) -> Option<Ordering> {
+        (self == other).then_some(Ordering::Equal)
+    }
+}
+
+/// A table function that maps to a single operator. It accepts no updates and forwards all input columns, so rows keep
+/// their event time and windows unless it has a [`TableOperator::time_arg`].
+pub trait TableOperator: fmt::Debug + Send + Sync {
+    /// The function's name in SQL.
+    fn function(&self) -> &'static str;
+
+    /// The type to which an argument is cast. None: no cast.
+    fn arg_type(&self, _arg: usize) -> Option<&DataType> {
+        None
+    }
+
+    /// The argument that becomes the event time of the output. None: the input's time attributes are preserved.
+    fn time_arg(&self) -> Option<usize> {
+        None
+    }
+
+    /// Whether the operator may set an input column to NULL. `arg` is the column's first position among the arguments, if any.
+    fn may_null(&self, _arg: Option<usize>) -> bool {
+        false
+    }
+
+    /// The columns that the operator appends.
+    fn added(&self) -> &[Field] {
+        &[]
+    }
+
+    /// Builds the operator. `args` are the input positions of [`OperatorNode::args`], and `ttl_ms` is the state TTL.
+    fn make(&self, args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind;
+}
+
+/// A call of a [`TableOperator`]: the input's columns, then those that it adds. A name that the input already has gets the
+/// suffix 0.
+#[derive(Clone, Debug)]
+pub struct OperatorNode {
+    pub input: Arc<LogicalPlan>,
+    pub operator: Arc<dyn TableOperator>,
+    /// The columns that the call names.
+    pub args: Vec<Column>,
+    pub schema: DFSchemaRef,
+    /// The position of the call.
+    pub span: Span,
+}
+
+impl OperatorNode {
+    pub fn try_new(
+        input: LogicalPlan,
+        operator: Arc<dyn TableOperator>,
+        args: Vec<Column>,
+        span: Span,
+    ) -> Result<OperatorNode> {
+        let nullable = |(qualifier, field): (Option<&TableReference>, &Arc<ArrowField>)| {
+            let arg = args.iter().position(|arg| arg.name == *field.name());
+            let is_nullable = field.is_nullable() || operator.may_null(arg);
+            (qualifier.cloned(), Arc::new(field.as_ref().clone().with_nullable(is_nullable)))
+        };
+        let passed = DFSchema::new_with_metadata(input.schema().iter().map(nullable).collect(), HashMap::new())?;
+        let schema = append(&passed, operator.added().iter().map(|field| field.to_arrow()).collect())?;
+        Ok(OperatorNode { input: Arc::new(input), operator, args, schema, span })
+    }
+
+    /// Positions of the arguments in the input.
+    pub fn arg_indices(&self) -> Result<Vec<usize>> {
+        self.args.iter().map(|column| self.input.schema().index_of_column(column)).collect()
+    }
+
+    /// The operator with dummy argument positions, for comparisons.
+    fn kind(&self) -> OperatorKind {
+        self.operator.make((0..self.args.len()).collect(), None)
+    }
+}
+
+impl UserDefinedLogicalNodeCore for OperatorNode {
+    fn name(&self) -> &str {
+        self.operator.function()
+    }
+
+    fn inputs(&self) -> Vec<&LogicalPlan> {
+        vec![&self.input]
+    }
+
+    fn schema(&self) -> &DFSchemaRef {
+        &self.schema
+    }
+
+    fn check_invariants(&self, _check: InvariantLevel) -> Result<()> {
+        self.arg_indices().map(|_| ())
+    }
+
+    fn expressions(&self) -> Vec<Expr> {
+        self.args.iter().cloned().map(Expr::Column).collect()
+    }
+
+    fn prevent_predicate_push_down_columns(&self) -> HashSet<String> {
+        // A stateful operator depends on all earlier rows, so no predicate may be pushed down past it.
+        let free = if self.kind().has_state() { 0 } else { self.input.schema().fields().len() };
+        self.schema.fields().iter().skip(free).map(|f| f.name().clone()).collect()
+    }
+
+    fn fmt_for_explain(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        let args: Vec<String> = self.args.iter().map(Column::to_string).collect();
+        write!(f, "{}: {}", self.operator.function(), args.join(", "))
+    }
+
+    fn with_exprs_and_inputs(&self, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<OperatorNode> {
+        let Some(input) = inputs.into_iter().next() else {
+            return Err(DataFusionError::Internal(format!("{} needs its input", self.operator.function())));
+        };
+        OperatorNode::try_new(input, self.operator.clone(), columns(exprs)?, self.span)
+    }
+
+    fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
+        Some(vec![below(output_columns, self.arg_indices().ok()?, self.input.schema().fields().len())])
+    }
+}
+
+impl PartialEq for OperatorNode {
+    fn eq(&self, other: &OperatorNode) -> bool {
+        (self.span, &self.args, &self.input) == (other.span, &other.args, &other.input) && self.kind() == other.kind()
+    }
+}
+
+impl Eq for OperatorNode {}
+
+impl Hash for OperatorNode {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.input.hash(state);
+        self.operator.function().hash(state);
+        self.args.hash(state);
+    }
+}
+
+impl PartialOrd for OperatorNode {
+    fn partial_cmp(&self, other: &OperatorNode) -> Option<Ordering> {
+        (self == other).then_some(Ordering::Equal)
+    }
+}
+
+/// Appends unqualified columns to a schema. A name that is already taken gets the suffix 0 (Flink's rule).
+fn append(input: &DFSchema, added: Vec<ArrowField>) -> Result<DFSchemaRef> {
+    let mut taken: HashSet<String> = input.fields().iter().map(|field| field.name().clone()).collect();
+    let mut fields: Vec<_> = input.iter().map(|(qualifier, field)| (qualifier.cloned(), field.clone())).collect();
+    for field in added {
+        let mut name = field.name().clone();
+        while !taken.insert(name.clone()) {
+            name.push('0');
+        }
+        fields.push((None, Arc::new(field.with_name(name))));
+    }
+    Ok(Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?))
+}
+
+/// The input columns that a node needs: those it reads itself and those it forwards.
+pub fn below(output_columns: &[usize], mut needed: Vec<usize>, input_width: usize) -> Vec<usize> {
+    needed.extend(output_columns.iter().filter(|i| **i < input_width));
+    needed.sort_unstable();
+    needed.dedup();
+    needed
+}
+
+pub fn columns(exprs: Vec<Expr>) -> Result<Vec<Column>> {
+    // Optimizer rules may wrap a column in an alias with its own name.
+    let column = |expr: Expr| match expr.unalias() {
+        Expr::Column(column) => Ok(column),
+        other => Err(DataFusionError::Internal(format!("`{other}` where a column was expected"))),
+    };
+    exprs.into_iter().map(column).collect()
+}

@@ -1,0 +1,146 @@
+//! Logical plan node for `MATCH_RECOGNIZE`. Its conditions and measures are expressions over items (the values read
+//! from matched rows), which have their own schema, so DataFusion's rules do not see them.
+
+use super::nodes::{self, TimeAttribute};
+use crate::text::error::Span;
+use datafusion_common::{Column, DFSchemaRef, DataFusionError, Result};
+use datafusion_expr::{AggregateUDF, Expr, LogicalPlan, UserDefinedLogicalNodeCore};
+use ef_proto::plan::Skip;
+use std::cmp::Ordering;
+use std::collections::{BTreeSet, HashSet};
+use std::fmt;
+use std::hash::Hash;
+use std::sync::Arc;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Read {
+    First(u64),
+    Last(u64),
+    Aggregate,
+}
+
+/// A pattern, without the table that it is matched against.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub struct Pattern {
+    pub variables: Vec<Variable>,
+    /// The schema of the items, with one column per item.
+    pub items: DFSchemaRef,
+    /// The MEASURES, as expressions over the items.
+    pub measures: Vec<Expr>,
+    pub skip: Skip,
+    pub skip_variable: Option<usize>,
+    pub within_ms: Option<u64>,
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub struct Variable {
+    pub least: u32,
+    pub most: Option<u32>,
+    pub greedy: bool,
+    pub condition: Option<Expr>,
+}
+
+/// A value that a pattern reads from the matched rows.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ReadItem {
+    pub variable: Option<usize>,
+    pub read: Read,
+    /// The column that is read. None for COUNT(*).
+    pub column: Option<Column>,
+    /// The aggregate over the rows, and whether it is DISTINCT.
+    pub function: Option<(Arc<AggregateUDF>, bool)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Tie {
+    pub column: Column,
+    pub descending: bool,
+    pub nulls_first: bool,
+}
+
+/// The plan node of `MATCH_RECOGNIZE`. It outputs the partition keys, then the measures.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct MatchNode {
+    pub input: Arc<LogicalPlan>,
+    pub partition_by: Vec<Column>,
+    pub time: TimeAttribute,
+    /// The order of rows with equal times.
+    pub ties: Vec<Tie>,
+    pub items: Vec<ReadItem>,
+    pub pattern: Arc<Pattern>,
+    pub schema: DFSchemaRef,
+    pub span: Span,
+}
+
+impl MatchNode {
+    /// Whether a measure is the match's time attribute, which is the time of its last row.
+    pub fn is_time(&self, measure: usize) -> bool {
+        let Expr::Column(item) = &self.pattern.measures[measure] else { return false };
+        let Ok(item) = self.pattern.items.index_of_column(item) else { return false };
+        let ReadItem { variable, read, column, .. } = &self.items[item];
+        variable.is_none() && *read == Read::Last(0) && column.as_ref() == Some(self.time.column())
+    }
+}
+
+impl UserDefinedLogicalNodeCore for MatchNode {
+    fn name(&self) -> &str {
+        "Match"
+    }
+
+    fn inputs(&self) -> Vec<&LogicalPlan> {
+        vec![&self.input]
+    }
+
+    fn schema(&self) -> &DFSchemaRef {
+        &self.schema
+    }
+
+    fn expressions(&self) -> Vec<Expr> {
+        let read = self.items.iter().filter_map(|item| item.column.as_ref());
+        let ties = self.ties.iter().map(|tie| &tie.column);
+        let columns = std::iter::once(self.time.column()).chain(&self.partition_by).chain(ties).chain(read);
+        columns.cloned().map(Expr::Column).collect()
+    }
+
+    /// No predicate may be pushed down, because a match depends on every row of its key.
+    fn prevent_predicate_push_down_columns(&self) -> HashSet<String> {
+        self.schema.fields().iter().map(|field| field.name().clone()).collect()
+    }
+
+    fn fmt_for_explain(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        write!(f, "Match: {} variables on {}", self.pattern.variables.len(), self.time.column())
+    }
+
+    fn with_exprs_and_inputs(&self, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<MatchNode> {
+        let mut columns = nodes::columns(exprs)?.into_iter();
+        let (Some(time), Some(input)) = (columns.next(), inputs.into_iter().next()) else {
+            return Err(DataFusionError::Internal("MATCH_RECOGNIZE needs its input and its time".into()));
+        };
+        let mut node = self.clone();
+        node.input = Arc::new(input);
+        node.time = match self.time {
+            TimeAttribute::Event(_) => TimeAttribute::Event(time),
+            TimeAttribute::Processing(_) => TimeAttribute::Processing(time),
+        };
+        let read = node.items.iter_mut().filter_map(|item| item.column.as_mut());
+        let ties = node.ties.iter_mut().map(|tie| &mut tie.column);
+        node.partition_by.iter_mut().chain(ties).chain(read).zip(columns).for_each(|(old, new)| *old = new);
+        Ok(node)
+    }
+
+    fn necessary_children_exprs(&self, _output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
+        let columns = self.expressions();
+        let index = |expr: &Expr| match expr {
+            Expr::Column(column) => self.input.schema().index_of_column(column).ok(),
+            _ => None,
+        };
+        let needed: BTreeSet<usize> = columns.iter().map(index).collect::<Option<_>>()?;
+        Some(vec![needed.into_iter().collect()])
+    }
+}
+
+impl PartialOrd for MatchNode {
+    fn partial_cmp(&self, other: &MatchNode) -> Option<Ordering> {
+        (self == other).then_some(Ordering::Equal)
+    }
+}

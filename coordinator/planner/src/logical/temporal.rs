@@ -1,0 +1,123 @@
+//! Temporal join, `JOIN t FOR SYSTEM_TIME AS OF o.ts AS v ON …` on a versioned table `t`. It is a separate plan node,
+//! because no predicate may be pushed down past it.
+
+use super::nodes;
+use crate::text::error::Span;
+use datafusion_common::{Column, DFSchemaRef, DataFusionError, JoinType, Result};
+use datafusion_expr::{Expr, LogicalPlan, UserDefinedLogicalNodeCore, build_join_schema};
+use std::cmp::Ordering;
+use std::collections::{BTreeSet, HashSet};
+use std::fmt;
+use std::hash::Hash;
+use std::sync::Arc;
+
+/// The version that a row of the left side is joined with.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Versions {
+    /// The version at the row's event time. The columns: the event time, and the start of each version.
+    ByTime(Column, Column),
+    /// The newest row of each primary key. Without a key, all rows are joined.
+    Newest(Vec<Column>),
+}
+
+impl Versions {
+    fn columns(&self) -> Vec<Column> {
+        match self {
+            Versions::ByTime(left, right) => vec![left.clone(), right.clone()],
+            Versions::Newest(key) => key.clone(),
+        }
+    }
+}
+
+/// The plan node of a temporal join. It outputs the left side's columns, then those of the joined version.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct TemporalNode {
+    pub left: Arc<LogicalPlan>,
+    pub right: Arc<LogicalPlan>,
+    /// LEFT JOIN: rows without a matching version are kept.
+    pub outer: bool,
+    /// The equi-join keys, as pairs of left and right expressions.
+    pub on: Vec<(Expr, Expr)>,
+    pub versions: Versions,
+    /// Further conditions for a pair of rows.
+    pub filter: Option<Expr>,
+    pub schema: DFSchemaRef,
+    pub span: Span,
+}
+
+impl PartialOrd for TemporalNode {
+    fn partial_cmp(&self, other: &TemporalNode) -> Option<Ordering> {
+        (self == other).then_some(Ordering::Equal)
+    }
+}
+
+impl UserDefinedLogicalNodeCore for TemporalNode {
+    fn name(&self) -> &str {
+        "TemporalJoin"
+    }
+
+    fn inputs(&self) -> Vec<&LogicalPlan> {
+        vec![&self.left, &self.right]
+    }
+
+    fn schema(&self) -> &DFSchemaRef {
+        &self.schema
+    }
+
+    fn expressions(&self) -> Vec<Expr> {
+        let pairs = self.on.iter().flat_map(|(left, right)| [left.clone(), right.clone()]);
+        let versions = self.versions.columns().into_iter().map(Expr::Column);
+        versions.chain(pairs).chain(self.filter.clone()).collect()
+    }
+
+    fn prevent_predicate_push_down_columns(&self) -> HashSet<String> {
+        self.schema.fields().iter().map(|field| field.name().clone()).collect()
+    }
+
+    fn fmt_for_explain(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        match &self.versions {
+            Versions::ByTime(left_time, _) => write!(f, "TemporalJoin: as of {left_time}"),
+            Versions::Newest(_) => f.write_str("TemporalJoin: as of now"),
+        }
+    }
+
+    fn with_exprs_and_inputs(&self, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<TemporalNode> {
+        let broken = || DataFusionError::Internal("a temporal join has lost a part".into());
+        let mut exprs = exprs.into_iter();
+        let columns: Vec<Expr> = exprs.by_ref().take(self.versions.columns().len()).collect();
+        let columns = nodes::columns(columns)?;
+        let versions = match (&self.versions, columns.as_slice()) {
+            (Versions::ByTime(..), [left, right]) => Versions::ByTime(left.clone(), right.clone()),
+            (Versions::ByTime(..), _) => return Err(broken()),
+            (Versions::Newest(_), _) => Versions::Newest(columns),
+        };
+        let mut on = Vec::with_capacity(self.on.len());
+        for _ in &self.on {
+            on.push(exprs.next().zip(exprs.next()).ok_or_else(broken)?);
+        }
+        let mut inputs = inputs.into_iter();
+        let (left, right) = inputs.next().zip(inputs.next()).ok_or_else(broken)?;
+        let kind = if self.outer { JoinType::Left } else { JoinType::Inner };
+        let schema = Arc::new(build_join_schema(left.schema(), right.schema(), &kind)?);
+        let (left, right, filter) = (Arc::new(left), Arc::new(right), exprs.next());
+        Ok(TemporalNode { left, right, outer: self.outer, on, versions, filter, schema, span: self.span })
+    }
+
+    fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
+        let width = self.left.schema().fields().len();
+        let mut needed = [BTreeSet::new(), BTreeSet::new()];
+        for column in output_columns {
+            match column.checked_sub(width) {
+                Some(column) => needed[1].insert(column),
+                None => needed[0].insert(*column),
+            };
+        }
+        for column in self.expressions().iter().flat_map(Expr::column_refs) {
+            match self.left.schema().maybe_index_of_column(column) {
+                Some(index) => needed[0].insert(index),
+                None => needed[1].insert(self.right.schema().maybe_index_of_column(column)?),
+            };
+        }
+        Some(needed.into_iter().map(|columns| columns.into_iter().collect()).collect())
+    }
+}

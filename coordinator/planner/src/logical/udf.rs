@@ -1,0 +1,238 @@
+//! User-defined functions (`CREATE FUNCTION`): their module's declarations, as DataFusion's planner sees them. The
+//! workers run them, and find them by [`Function::reference`].
+
+use crate::contract::inspector::ModelInspector;
+use crate::functions::names;
+use crate::statement::dialect::Flink;
+use crate::text::error::{PlannerError, Span};
+use crate::text::name::Name;
+use crate::text::types::{closed, parse_type};
+use arrow_schema::DataType as Arrow;
+use datafusion_common::{DataFusionError, Result};
+use datafusion_expr::function::AccumulatorArgs;
+use datafusion_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
+    Signature, Volatility,
+};
+use datafusion_sql::sqlparser::parser::{Parser, ParserError};
+use datafusion_sql::sqlparser::tokenizer::Token;
+use ef_proto::function::module::{self, Form, digest, reference};
+use ef_proto::schema::{DataType, Field};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// User-defined functions by lower-case name, since function names are case-insensitive.
+pub type Functions = BTreeMap<String, Arc<Function>>;
+
+/// The prefix of a user-defined function's name in a rewritten query. Without it the name could be one of DataFusion's.
+const PREFIX: &str = "__own ";
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub struct Function {
+    /// The declared name.
+    pub name: String,
+    pub form: Form,
+    pub arguments: Vec<DataType>,
+    /// The result type. For a table function it is an array of rows.
+    pub result: DataType,
+    /// Whether the function is an aggregate that supports retraction.
+    pub retracts: bool,
+    /// The name by which workers find the function.
+    pub reference: String,
+    pub module: Arc<Vec<u8>>,
+}
+
+/// Loads a function declared with `AS 'file.wasm'`, or `AS 'file.wasm#function'` if its name in the module differs.
+pub fn create(files: &dyn ModelInspector, name: &Name, source: &Name) -> Result<Function, PlannerError> {
+    let upper = name.text.to_uppercase();
+    let taken = names::known_names().contains(&upper) && !names::yields(&upper);
+    if taken {
+        let error = PlannerError::new(format!("function `{}` is there already", name.text), name.span);
+        return Err(error.hint("accepted: a name that no built-in function has"));
+    }
+    let wrong = |message: String| PlannerError::new(message, source.span);
+    let (path, wanted) = match source.text.rsplit_once('#') {
+        Some((path, wanted)) => (path, Some(wanted)),
+        None => (source.text.as_str(), None),
+    };
+    let bytes = files.module(path).map_err(|error| wrong(format!("function `{}`: '{path}': {error}", name.text)))?;
+    let declared =
+        module::read(&bytes).map_err(|error| wrong(format!("function `{}`: '{path}': {error}", name.text)))?;
+    let by_name = |wanted: &str| declared.iter().find(|function| function.name.eq_ignore_ascii_case(wanted));
+    let found = match (by_name(wanted.unwrap_or(&name.text)), declared.as_slice()) {
+        (Some(found), _) => found,
+        // If the module has only one function, its name need not match.
+        (None, [only]) if wanted.is_none() => only,
+        _ => {
+            let names: Vec<&str> = declared.iter().map(|function| function.name.as_str()).collect();
+            let message = format!("'{path}' has no function `{}`", wanted.unwrap_or(&name.text));
+            return Err(wrong(message).hint(format!("accepted: '{path}#name' with one of {}", names.join(", "))));
+        }
+    };
+    let odd = |what: &str, text: &str, error: String| {
+        wrong(format!("'{path}' declares `{}` with the {what} `{text}`: {error}", found.name))
+    };
+    let arguments = types(&found.arguments, false).map_err(|error| odd("arguments", &found.arguments, error))?;
+    let results = types(&found.result, found.form == Form::Table);
+    let mut results = results.map_err(|error| odd("result", &found.result, error))?;
+    let result = match found.form {
+        Form::Table => DataType::Array(Box::new(DataType::Row(results))),
+        _ if results.len() == 1 => results.remove(0).ty,
+        _ => return Err(odd("result", &found.result, "one type is expected".into())),
+    };
+    Ok(Function {
+        name: name.text.clone(),
+        form: found.form,
+        arguments: arguments.into_iter().map(|field| field.ty).collect(),
+        result,
+        retracts: found.retracts,
+        reference: reference(&found.name, &digest(&bytes)),
+        module: Arc::new(bytes),
+    })
+}
+
+/// Parses a type list: `DOUBLE, STRING`, or `(word STRING, length INT)` if `named`.
+fn types(text: &str, named: bool) -> Result<Vec<Field>, String> {
+    let read = || -> Result<Vec<Field>, ParserError> {
+        let mut parser = Parser::new(&Flink).try_with_sql(text)?;
+        let mut fields = Vec::new();
+        if named {
+            parser.expect_token(&Token::LParen)?;
+        }
+        while !matches!(parser.peek_token().token, Token::EOF | Token::RParen) {
+            let name = if named { parser.parse_identifier()?.value } else { format!("f{}", fields.len()) };
+            let (ty, _) = parse_type(&mut parser)?;
+            fields.push(Field::new(name, ty, true));
+            if !parser.consume_token(&Token::Comma) {
+                break;
+            }
+        }
+        if named {
+            parser.expect_token(&Token::RParen)?;
+        }
+        parser.expect_token(&Token::EOF)?;
+        Ok(fields)
+    };
+    let fields = read().map_err(|error| error.to_string())?;
+    match fields.iter().find(|field| field.ty.is_nested() || matches!(field.ty, DataType::Interval | DataType::Null)) {
+        Some(field) => Err(format!("{} is not passed to functions; accepted: single values", field.ty)),
+        None if named && fields.is_empty() => Err("a table function has at least one column".into()),
+        None => Ok(fields),
+    }
+}
+
+/// The function's name in a rewritten query.
+pub fn called(name: &str) -> String {
+    format!("{PREFIX}{}", name.to_lowercase())
+}
+
+/// The function that a rewritten query calls.
+fn named<'a>(name: &str, functions: &'a Functions) -> Option<&'a Arc<Function>> {
+    functions.get(name.strip_prefix(PREFIX)?)
+}
+
+pub fn scalar(name: &str, functions: &Functions) -> Option<Arc<ScalarUDF>> {
+    let function = named(name, functions).filter(|function| function.form != Form::Aggregate)?;
+    Some(Arc::new(ScalarUDF::from(Own::new(name, function))))
+}
+
+pub fn aggregate(name: &str, functions: &Functions) -> Option<Arc<AggregateUDF>> {
+    let function = named(name, functions).filter(|function| function.form == Form::Aggregate)?;
+    Some(Arc::new(AggregateUDF::from(Own::new(name, function))))
+}
+
+/// The user-defined function behind a call in a logical plan, if any.
+pub fn of_scalar(function: &ScalarUDF) -> Option<&Function> {
+    function.inner().downcast_ref::<Own>().map(|own| own.function.as_ref())
+}
+
+pub fn of_aggregate(function: &AggregateUDF) -> Option<&Function> {
+    function.inner().downcast_ref::<Own>().map(|own| own.function.as_ref())
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Own {
+    /// The name in the call. DataFusion adds an alias if a function's name differs from the name it was called by.
+    name: String,
+    function: Arc<Function>,
+    signature: Signature,
+}
+
+impl Own {
+    fn new(name: &str, function: &Arc<Function>) -> Own {
+        let signature = match function.arguments.len() {
+            0 => Signature::nullary(Volatility::Immutable),
+            _ => Signature::user_defined(Volatility::Immutable),
+        };
+        Own { name: name.into(), function: function.clone(), signature }
+    }
+
+    /// The declared argument types, if the given types can be implicitly cast to them.
+    fn coerced(&self, given: &[Arrow]) -> Result<Vec<Arrow>> {
+        let given = given.iter().map(closed).collect::<Result<Vec<_>>>()?;
+        let wanted = &self.function.arguments;
+        if given.len() == wanted.len() && given.iter().zip(wanted).all(|(from, to)| from.casts_implicitly(to)) {
+            return Ok(wanted.iter().map(DataType::to_arrow).collect());
+        }
+        let list = |types: &[DataType]| types.iter().map(DataType::to_string).collect::<Vec<_>>().join(", ");
+        let (name, wanted, given) = (&self.function.name, list(wanted), list(&given));
+        Err(DataFusionError::Plan(format!("{name} takes ({wanted}), found ({given})")))
+    }
+}
+
+impl ScalarUDFImpl for Own {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn coerce_types(&self, args: &[Arrow]) -> Result<Vec<Arrow>> {
+        self.coerced(args)
+    }
+
+    fn return_type(&self, _args: &[Arrow]) -> Result<Arrow> {
+        Ok(self.function.result.to_arrow())
+    }
+
+    fn invoke_with_args(&self, _args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        Err(DataFusionError::NotImplemented(format!("{} is evaluated by the worker", self.function.name)))
+    }
+}
+
+impl AggregateUDFImpl for Own {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn coerce_types(&self, args: &[Arrow]) -> Result<Vec<Arrow>> {
+        self.coerced(args)
+    }
+
+    fn return_type(&self, _args: &[Arrow]) -> Result<Arrow> {
+        Ok(self.function.result.to_arrow())
+    }
+
+    fn accumulator(&self, _args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        Err(DataFusionError::NotImplemented(format!("{} is evaluated by the worker", self.function.name)))
+    }
+}
+
+/// The error for a scalar, aggregate or table function used where that kind is not allowed.
+pub fn misplaced(function: &Function, at: Span) -> PlannerError {
+    let name = &function.name;
+    let (what, accepted) = match function.form {
+        Form::Table => {
+            ("gives rows, not a value", format!("accepted: FROM t, LATERAL TABLE({name}(…)) AS u (column, …)"))
+        }
+        Form::Scalar => ("gives a value, not rows", format!("accepted: SELECT {name}(…) FROM t")),
+        Form::Aggregate => ("gives a value for many rows", format!("accepted: SELECT {name}(…) FROM t GROUP BY k")),
+    };
+    PlannerError::new(format!("`{name}` {what}"), at).hint(accepted)
+}

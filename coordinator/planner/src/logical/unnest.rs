@@ -1,0 +1,215 @@
+//! `CROSS JOIN UNNEST(array) AS u (x)` between the syntax tree and the logical plan.
+//!
+//! DataFusion plans the right side of a join on its own. So UNNEST first becomes the scan of a table that holds its
+//! expression. Then [`resolve`] replaces the join over that scan by one node, which pairs each row of the left side with
+//! each item of its array.
+
+use super::nodes::below;
+use crate::text::diagnose::from_datafusion;
+use crate::text::error::{PlannerError, Span};
+use crate::text::types::closed;
+use arrow_schema::{Field as ArrowField, FieldRef, SchemaRef};
+use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion_common::{Column, DFSchema, DFSchemaRef, DataFusionError, Result, TableReference};
+use datafusion_expr::{
+    Expr, ExprSchemable, Extension, Join, JoinType, LogicalPlan, LogicalPlanBuilder, TableSource,
+    UserDefinedLogicalNodeCore, lit,
+};
+use ef_proto::plan::Unnest;
+use ef_proto::schema::{DataType, Field, Schema};
+use std::cmp::Ordering;
+use std::collections::{HashMap, HashSet};
+use std::fmt;
+use std::hash::Hash;
+use std::sync::Arc;
+
+/// The name of the node's internal input column, which holds the array or the repeat count.
+const ARRAY: &str = "__ef_unnested";
+
+const ACCEPTED: &str =
+    "accepted: FROM t CROSS JOIN UNNEST(t.items) AS u (item), or LEFT JOIN UNNEST(…) AS u (item) ON TRUE";
+
+/// The placeholder table that represents an UNNEST until the join is resolved.
+#[derive(Debug)]
+pub struct Items {
+    /// The array or map to unnest, as an expression over the tables to the left.
+    array: Expr,
+    numbered: bool,
+    schema: SchemaRef,
+    span: Span,
+}
+
+impl TableSource for Items {
+    fn schema(&self) -> SchemaRef {
+        self.schema.clone()
+    }
+}
+
+/// Builds the scan of the placeholder table for an UNNEST.
+pub fn scan(array: Expr, numbered: bool, span: Span) -> Result<LogicalPlan> {
+    let ty = closed(&array.get_type(&DFSchema::empty())?)?;
+    let Some(mut fields) = Unnest::items(&ty).filter(|fields| !fields.is_empty()) else {
+        return Err(PlannerError::new(format!("UNNEST takes an array or a map, found {ty}"), span).into());
+    };
+    if numbered {
+        fields.push(Field::new("ORDINALITY", DataType::Int32, false));
+    }
+    let schema = Schema::new(fields).to_arrow();
+    LogicalPlanBuilder::scan("UNNEST", Arc::new(Items { array, numbered, schema, span }), None)?.build()
+}
+
+/// Projects `columns` and repeats each row `times` times.
+pub fn repeated(plan: LogicalPlan, mut columns: Vec<Expr>, times: Expr, span: Span) -> Result<LogicalPlan> {
+    columns.push(times.alias(ARRAY));
+    let input = LogicalPlanBuilder::from(plan).project(columns)?.build()?;
+    let node = UnnestNode::try_new(input, Column::new_unqualified(ARRAY), vec![], false, false, span)?;
+    Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
+}
+
+/// Replaces each join with an UNNEST by an `UnnestNode`.
+pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
+    let resolved = plan.transform_up_with_subqueries(|plan| match plan {
+        LogicalPlan::Join(join) if items_of(&join.right).is_some() => node(join).map(Transformed::yes),
+        other => Ok(Transformed::no(other)),
+    });
+    let plan = resolved.map_err(|error| from_datafusion(error, Span::UNKNOWN))?.data;
+    let mut left = None;
+    let found = plan.apply_with_subqueries(|plan| {
+        if let LogicalPlan::TableScan(scan) = plan
+            && let Some(items) = scan.source.downcast_ref::<Items>()
+        {
+            left = Some(items.span);
+        }
+        Ok(TreeNodeRecursion::Continue)
+    });
+    found.map_err(|error| from_datafusion(error, Span::UNKNOWN))?;
+    match left {
+        Some(span) => Err(PlannerError::new("UNNEST that joins no table", span).hint(ACCEPTED)),
+        None => Ok(plan),
+    }
+}
+
+/// The UNNEST that a join input scans, looking through aliases and projections.
+fn items_of(plan: &LogicalPlan) -> Option<&Items> {
+    match plan {
+        LogicalPlan::SubqueryAlias(alias) => items_of(&alias.input),
+        LogicalPlan::Projection(projection) => items_of(&projection.input),
+        LogicalPlan::TableScan(scan) => scan.source.downcast_ref(),
+        _ => None,
+    }
+}
+
+fn node(join: Join) -> Result<LogicalPlan> {
+    let Join { left, right, filter, join_type, schema, .. } = join;
+    let items = items_of(&right).expect("found before");
+    let filter = filter.filter(|filter| *filter != lit(true));
+    let outer = match (join_type, &filter) {
+        (JoinType::Inner, _) => false,
+        (JoinType::Left, None) => true,
+        (JoinType::Left, Some(_)) => {
+            let error = PlannerError::new("LEFT JOIN UNNEST with a condition is not supported", items.span);
+            return Err(error.hint("accepted: ON TRUE, and a WHERE").into());
+        }
+        _ => return Err(PlannerError::new("this join with UNNEST is not supported", items.span).hint(ACCEPTED).into()),
+    };
+    let array = items.array.clone().transform(|expr| match expr {
+        Expr::OuterReferenceColumn(_, column) => Ok(Transformed::yes(Expr::Column(column))),
+        other => Ok(Transformed::no(other)),
+    })?;
+    let (numbered, span) = (items.numbered, items.span);
+    let width = left.schema().fields().len();
+    let added = schema.iter().skip(width).map(|(table, field)| (table.cloned(), field.clone())).collect();
+    let columns = left.schema().columns().into_iter().map(Expr::Column);
+    let exprs: Vec<Expr> = columns.chain([array.data.alias(ARRAY)]).collect();
+    let input = LogicalPlanBuilder::from(Arc::unwrap_or_clone(left)).project(exprs)?.build()?;
+    let node = UnnestNode::try_new(input, Column::new_unqualified(ARRAY), added, outer, numbered, span)?;
+    let plan = LogicalPlan::Extension(Extension { node: Arc::new(node) });
+    match filter {
+        Some(filter) => LogicalPlanBuilder::from(plan).filter(filter)?.build(),
+        None => Ok(plan),
+    }
+}
+
+/// Pairs each row with each item of an array or entry of a map: the input's columns except the array, then the columns
+/// of the item.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct UnnestNode {
+    pub input: Arc<LogicalPlan>,
+    /// The column to unnest, which is the last column of the input.
+    array: Column,
+    added: Vec<(Option<TableReference>, FieldRef)>,
+    /// LEFT JOIN: a row without items is emitted once, with NULLs.
+    pub outer: bool,
+    /// WITH ORDINALITY: the last column is the item's position, starting at 1.
+    pub numbered: bool,
+    pub schema: DFSchemaRef,
+    pub span: Span,
+}
+
+impl UnnestNode {
+    fn try_new(
+        input: LogicalPlan,
+        array: Column,
+        added: Vec<(Option<TableReference>, FieldRef)>,
+        outer: bool,
+        numbered: bool,
+        span: Span,
+    ) -> Result<UnnestNode> {
+        let at = input.schema().index_of_column(&array)?;
+        if at + 1 != input.schema().fields().len() {
+            return Err(DataFusionError::Internal("the array of an UNNEST is not the last column".into()));
+        }
+        let fields = input.schema().iter().take(at).map(|(table, field)| (table.cloned(), field.clone()));
+        let fields: Vec<(Option<TableReference>, Arc<ArrowField>)> = fields.chain(added.iter().cloned()).collect();
+        let schema = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?);
+        Ok(UnnestNode { input: Arc::new(input), array, added, outer, numbered, schema, span })
+    }
+
+    /// The number of input columns that are passed on.
+    pub fn passed(&self) -> usize {
+        self.input.schema().fields().len() - 1
+    }
+}
+
+impl UserDefinedLogicalNodeCore for UnnestNode {
+    fn name(&self) -> &str {
+        "Unnest"
+    }
+
+    fn inputs(&self) -> Vec<&LogicalPlan> {
+        vec![&self.input]
+    }
+
+    fn schema(&self) -> &DFSchemaRef {
+        &self.schema
+    }
+
+    fn expressions(&self) -> Vec<Expr> {
+        vec![Expr::Column(self.array.clone())]
+    }
+
+    fn prevent_predicate_push_down_columns(&self) -> HashSet<String> {
+        self.added.iter().map(|(_, field)| field.name().clone()).collect()
+    }
+
+    fn fmt_for_explain(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        write!(f, "Unnest: {}", self.array)
+    }
+
+    fn with_exprs_and_inputs(&self, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<UnnestNode> {
+        let (Some(Expr::Column(array)), Some(input)) = (exprs.into_iter().next(), inputs.into_iter().next()) else {
+            return Err(DataFusionError::Internal("UNNEST needs its input and its array".into()));
+        };
+        UnnestNode::try_new(input, array, self.added.clone(), self.outer, self.numbered, self.span)
+    }
+
+    fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
+        Some(vec![below(output_columns, vec![self.passed()], self.passed())])
+    }
+}
+
+impl PartialOrd for UnnestNode {
+    fn partial_cmp(&self, other: &UnnestNode) -> Option<Ordering> {
+        (self == other).then_some(Ordering::Equal)
+    }
+}

@@ -1,0 +1,270 @@
+//! The SET options and the check of their values. Options of the runtime are only checked here; coordinator and workers
+//! read them from the plan as text. Those of [`job_config`] are parsed by the same code in both places.
+
+use crate::bind::bound::Setting;
+use crate::contract::options::PlanOptions;
+use crate::text::error::{PlannerError, Span, edit_distance};
+use ef_proto::connector::lookup::{CAPACITY_DEFAULT, TIMEOUT_MS_DEFAULT};
+use ef_proto::connector::{MEMORY_ACCEPTED, SinkConnector, parse_duration_ms, parse_memory_bytes, parse_state_memory};
+use ef_proto::job_config::{self, ConfigError, JobConfig};
+use ef_proto::keys::MAX_PARALLELISM_DEFAULT;
+use ef_proto::place::Tier;
+use ef_proto::plan::{Guarantee, Operator, OperatorKind, Plan, Progress};
+use ef_proto::zone::Zone;
+use ef_store::options::{self, Reference};
+use std::collections::BTreeMap;
+
+const DURATION: &str = "a duration like '200 ms', '5 s', '10 min', '1 h'";
+const COUNT: &str = "an integer greater than 0";
+const MODE: &str = "'streaming', 'batch' or 'automatic'";
+const REFERENCE: &str = "env:NAME or file:PATH; a secret itself does not belong into SQL";
+
+pub const RUNTIME_MODE: &str = "execution.runtime-mode";
+
+/// The option that declares that changelog sources may deliver duplicate events.
+const EVENTS_DUPLICATE: &str = "table.exec.source.cdc-events-duplicate";
+
+/// All keys with the check of their values, except those that `job_config` reads.
+const KEYS: &[(&str, fn(&str) -> bool, &str)] = &[
+    (RUNTIME_MODE, is_mode, MODE),
+    ("parallelism.default", is_count, COUNT),
+    ("pipeline.max-parallelism", is_max_parallelism, "an integer from 1 to 32768"),
+    ("pipeline.name", is_text, "a name"),
+    ("state.backend", is_backend, "'memory' or 'rocksdb'"),
+    (options::ACCESS_KEY, is_reference, REFERENCE),
+    (options::ACCOUNT, is_text, "the name of a storage account"),
+    (options::ALLOW_HTTP, is_boolean, "true or false"),
+    (options::ENDPOINT, is_text, "a URL like https://host:port"),
+    (options::REGION, is_text, "the name of a region"),
+    (options::REQUEST_TIMEOUT, is_duration, DURATION),
+    (options::RETRY_TIMEOUT, is_duration, DURATION),
+    (options::SECRET_KEY, is_reference, REFERENCE),
+    ("table.exec.async-lookup.buffer-capacity", is_capacity, "an integer from 1 to 100000"),
+    ("table.exec.async-lookup.output-mode", is_output_mode, "'ORDERED', or 'ALLOW_UNORDERED', which is ordered too"),
+    ("table.exec.async-lookup.timeout", is_duration, DURATION),
+    ("table.exec.sink.not-null-enforcer", is_enforcer, "'ERROR' or 'DROP'"),
+    (EVENTS_DUPLICATE, is_flag, "true or false"),
+    ("table.exec.source.idle-timeout", is_duration, DURATION),
+    ("table.exec.state.ttl", is_duration, DURATION),
+    ("table.local-time-zone", is_zone, "a name like 'Europe/Berlin', or 'GMT+01:00'"),
+    ("worker.memory", is_memory, MEMORY_ACCEPTED),
+];
+
+/// Accepts any size. One that is too small fails only in `efctl run`, where it is used: existing cluster jobs may set
+/// it without effect.
+fn is_memory(text: &str) -> bool {
+    parse_state_memory(text, 0).is_some() || parse_memory_bytes(text).is_some()
+}
+
+/// The settings that the planner uses.
+#[derive(Debug, PartialEq)]
+pub struct Settings {
+    pub name: String,
+    /// Whether the plan is the part of a divided job that runs at a site.
+    pub at_site: bool,
+    pub parallelism: u32,
+    pub max_parallelism: u16,
+    pub state_ttl_ms: Option<u64>,
+    pub idle_timeout_ms: Option<u64>,
+    /// `'execution.runtime-mode'`: how event time advances at the end of the input. None: each table's default.
+    pub progress: Option<Progress>,
+    /// Changelog events may be duplicated, so only the last row of each PRIMARY KEY counts.
+    pub events_duplicate: bool,
+    /// The tier for operators whose placement no table determines.
+    pub tier: Option<Tier>,
+    /// Defaults for lookup tables that do not set these options: keys per request, and request timeout.
+    pub lookup_capacity: u32,
+    pub lookup_timeout_ms: u64,
+}
+
+impl Settings {
+    /// Parses the file's SET options, with the caller's options as defaults.
+    pub fn parse(config: &BTreeMap<String, Setting>, options: &PlanOptions) -> Result<Settings, PlannerError> {
+        for (key, Setting { value, span }) in config {
+            if job_config::KEYS.contains(&key.as_str()) {
+                continue;
+            }
+            // Unknown options are ignored, as in Flink: see `notices`.
+            let Some((_, accepts, expected)) = KEYS.iter().find(|(known, ..)| known == key) else { continue };
+            if !accepts(value.trim()) {
+                // A value that is not a secret reference may be the secret itself, so show neither the value nor its line.
+                let (found, span) = match *expected {
+                    REFERENCE => ("something else".into(), Span::UNKNOWN),
+                    _ => (format!("'{value}'"), *span),
+                };
+                let message = format!("SET '{key}': found {found}");
+                return Err(PlannerError::new(message, span).hint(format!("accepted: {expected}")));
+            }
+        }
+        let texts = config.iter().map(|(key, setting)| (key.clone(), setting.value.clone())).collect();
+        let job = JobConfig::parse(&texts).map_err(|ConfigError { key, found, accepted }| {
+            let span = config.get(&key).map_or(Span::UNKNOWN, |setting| setting.span);
+            PlannerError::new(format!("SET '{key}': found {found}"), span).hint(format!("accepted: {accepted}"))
+        })?;
+        let get = |key: &str| config.get(key).map(|setting| setting.value.trim());
+        let duration = |key: &str| get(key).and_then(parse_duration_ms).filter(|ms| *ms > 0);
+        let set: Option<u32> = get("parallelism.default").and_then(|n| n.parse().ok());
+        let at_site = options.cut.as_ref().is_some_and(|cut| !cut.is_top());
+        // The caller's parallelism applies only to the top tier.
+        let asked = options.parallelism.filter(|_| !at_site);
+        let settings = Settings {
+            name: get("pipeline.name").unwrap_or(&options.name).to_string(),
+            at_site,
+            parallelism: asked.or(set).unwrap_or(1).max(1),
+            max_parallelism: get("pipeline.max-parallelism")
+                .and_then(|n| n.parse().ok())
+                .unwrap_or(MAX_PARALLELISM_DEFAULT),
+            state_ttl_ms: duration("table.exec.state.ttl"),
+            idle_timeout_ms: duration("table.exec.source.idle-timeout"),
+            progress: get(RUNTIME_MODE).and_then(mode).flatten(),
+            events_duplicate: get(EVENTS_DUPLICATE).is_some_and(|text| text.eq_ignore_ascii_case("true")),
+            tier: job.tier,
+            lookup_capacity: get("table.exec.async-lookup.buffer-capacity")
+                .and_then(|n| n.parse().ok())
+                .unwrap_or(CAPACITY_DEFAULT),
+            lookup_timeout_ms: duration("table.exec.async-lookup.timeout").unwrap_or(TIMEOUT_MS_DEFAULT),
+        };
+        // A SET that the caller overrides is checked too, because the file may run without the override.
+        let max = settings.max_parallelism;
+        let place = config.get("parallelism.default").map_or(Span::UNKNOWN, |setting| setting.span);
+        for (found, span) in set.map(|set| (set, place)).into_iter().chain([(settings.parallelism, Span::UNKNOWN)]) {
+            if found > u32::from(max) {
+                let message = format!("parallelism {found} is more than the {max} key groups");
+                let hint = format!("accepted: 1 to {max}, or a larger SET 'pipeline.max-parallelism'");
+                return Err(PlannerError::new(message, span).hint(hint));
+            }
+        }
+        Ok(settings)
+    }
+}
+
+/// The keys that have an effect.
+pub fn known() -> impl Iterator<Item = &'static str> {
+    KEYS.iter().map(|(known, ..)| *known).chain(job_config::KEYS.iter().copied())
+}
+
+/// A notice for each option without effect, with the closest known key. Values are not shown: one may be a secret with a
+/// misspelt key.
+pub fn notices(config: &BTreeMap<String, Setting>) -> Vec<String> {
+    let unknown = config.iter().filter(|(key, _)| !known().any(|known| known == key.as_str()));
+    let notice = |(key, setting): (&String, &Setting)| {
+        let lower = key.to_lowercase();
+        let distance = |known: &&str| edit_distance(known, &lower);
+        let near = known().min_by_key(distance).filter(|near| distance(near) <= (key.chars().count() / 6).max(2));
+        let meant = near.map(|near| format!("; did you mean '{near}'?")).unwrap_or_default();
+        format!("line {}: SET '{key}' is not known and has no effect{meant}", setting.span.line)
+    };
+    unknown.map(notice).collect()
+}
+
+/// Notices about the effects of disabled periodic checkpoints on this plan.
+pub fn without_checkpoints(plan: &Plan) -> Vec<String> {
+    let interval_ms = plan.config.get(job_config::INTERVAL).and_then(|text| parse_duration_ms(text));
+    if interval_ms != Some(0) {
+        return Vec::new();
+    }
+    let off = format!("SET '{}' = '0 s'", job_config::INTERVAL);
+    if plan.operators.iter().any(|op| op.kind.is_bridge()) {
+        return vec![format!("{off} has no effect: rows of sites arrive by checkpoints")];
+    }
+    let waits = |op: &Operator| match &op.kind {
+        OperatorKind::Sink(sink) if sink.connector.guarantee() == Guarantee::ExactlyOnce => Some(format!(
+            "table `{}`: its rows appear with checkpoints, and {off} takes none before the job ends",
+            sink.table
+        )),
+        _ => None,
+    };
+    plan.operators.iter().filter_map(waits).collect()
+}
+
+fn is_duration(text: &str) -> bool {
+    parse_duration_ms(text).is_some()
+}
+
+fn is_count(text: &str) -> bool {
+    text.parse::<u32>().is_ok_and(|n| n > 0)
+}
+
+fn is_capacity(text: &str) -> bool {
+    text.parse::<u32>().is_ok_and(|n| (1..=100_000).contains(&n))
+}
+
+fn is_output_mode(text: &str) -> bool {
+    matches!(text.to_ascii_uppercase().as_str(), "ORDERED" | "ALLOW_UNORDERED")
+}
+
+fn is_mode(text: &str) -> bool {
+    mode(text).is_some()
+}
+
+/// The progress of event time in a runtime mode. None: the mode is unknown.
+fn mode(text: &str) -> Option<Option<Progress>> {
+    match text.to_ascii_lowercase().as_str() {
+        "streaming" => Some(Some(Progress::ByRow)),
+        "batch" => Some(Some(Progress::AtEnd)),
+        "automatic" => Some(None),
+        _ => None,
+    }
+}
+
+fn is_max_parallelism(text: &str) -> bool {
+    text.parse::<u32>().is_ok_and(|n| (1..=1 << 15).contains(&n))
+}
+
+fn is_text(text: &str) -> bool {
+    !text.is_empty()
+}
+
+fn is_boolean(text: &str) -> bool {
+    text.parse::<bool>().is_ok()
+}
+
+fn is_flag(text: &str) -> bool {
+    text.eq_ignore_ascii_case("true") || text.eq_ignore_ascii_case("false")
+}
+
+fn is_reference(text: &str) -> bool {
+    Reference::parse("", text).is_ok()
+}
+
+fn is_backend(text: &str) -> bool {
+    matches!(text.to_ascii_lowercase().as_str(), "memory" | "hashmap" | "rocksdb")
+}
+
+fn is_enforcer(text: &str) -> bool {
+    matches!(text.to_ascii_uppercase().as_str(), "ERROR" | "DROP")
+}
+
+fn is_zone(text: &str) -> bool {
+    Zone::parse(text).is_ok()
+}
+
+/// Applies defaults for jobs with bridges. While the link is down and its log is full, a job that writes to a bridge
+/// blocks, and so do its checkpoints; that must not fail the job. A job's part at a site never stops retrying, because
+/// no user restarts it there, and it stores its checkpoints at the site.
+pub fn for_sites(config: &mut BTreeMap<String, String>, operators: &[Operator], at_site: bool) {
+    if at_site {
+        config.retain(|key, _| !job_config::is_for_the_top(key));
+        if !config.contains_key(job_config::RETAINED) {
+            config.entry(job_config::RETAINED_BEFORE.into()).or_insert_with(|| "3".into());
+        }
+    }
+    let bridges = operators.iter().any(|operator| match &operator.kind {
+        OperatorKind::Sink(sink) => matches!(sink.connector, SinkConnector::Bridge(_)),
+        _ => false,
+    });
+    if bridges || at_site {
+        config.entry(job_config::TOLERABLE.into()).or_insert_with(|| i32::MAX.to_string());
+    }
+}
+
+/// The known options as the runtime reads them: trimmed, with one name for each value.
+pub fn normalised(config: BTreeMap<String, Setting>) -> BTreeMap<String, String> {
+    let value = |key: &str, value: String| match (key, value.trim().to_ascii_lowercase().as_str()) {
+        ("state.backend", "hashmap") => "memory".to_string(),
+        ("state.backend" | "tier" | "exchange.compression" | "restart-strategy.type", value) => value.to_string(),
+        _ => value.trim().to_string(),
+    };
+    let config = config.into_iter().filter(|(key, _)| known().any(|known| known == key));
+    config.map(|(key, setting)| (key.clone(), value(&key, setting.value))).collect()
+}

@@ -1,0 +1,95 @@
+//! The targets of rows: the tables that they reach, and the table columns that each of their columns becomes.
+
+use super::columns::column_of;
+use super::{Graph, Node, Port};
+use crate::text::error::PlannerError;
+use ef_proto::connector::SinkConnector;
+use ef_proto::expr::{Expr, ExprKind};
+use ef_proto::plan::{AggregateFunction, OperatorKind, Origin, Phase};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The tables that the rows of each operator reach.
+pub fn tables(graph: &Graph) -> Vec<BTreeSet<&str>> {
+    let mut ends = vec![BTreeSet::new(); graph.nodes.len()];
+    for (index, node) in graph.nodes.iter().enumerate().rev() {
+        if let OperatorKind::Sink(sink) = &node.kind {
+            ends[index].insert(sink.table.as_str());
+        }
+        let tables = ends[index].clone();
+        node.inputs.iter().flatten().for_each(|port| ends[port.node.0].extend(&tables));
+    }
+    ends
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Ends {
+    /// The sink columns that the value reaches, like `totals.n`. Columns after a stateful operator do not count: its
+    /// stored rows keep the columns that it reads, and the new revision decides where its results are written.
+    pub columns: BTreeSet<String>,
+    /// The job would fail if the value were NULL.
+    pub fails: bool,
+}
+
+/// The targets of each output column.
+pub fn columns(graph: &Graph, drops_nulls: bool) -> Result<BTreeMap<(Port, usize), Ends>, PlannerError> {
+    let mut all: BTreeMap<(Port, usize), Ends> = BTreeMap::new();
+    for (index, node) in graph.nodes.iter().enumerate().rev() {
+        for (input, ports) in node.inputs.iter().enumerate() {
+            for Passed { from, to, keeps_null } in passed(graph, node, input)? {
+                let mut ends = match &node.kind {
+                    OperatorKind::Sink(sink) => {
+                        let field = &node.schema.fields[to];
+                        let fails = !field.nullable && !drops_nulls && sink.connector != SinkConnector::Stdout;
+                        Ends { columns: BTreeSet::from([format!("{}.{}", sink.table, field.name)]), fails }
+                    }
+                    _ => all.get(&(Port::main(index), to)).cloned().unwrap_or_default(),
+                };
+                ends.fails &= keeps_null;
+                if node.kind.has_state() {
+                    ends.columns.clear();
+                }
+                for port in ports {
+                    let known = all.entry((*port, from)).or_default();
+                    known.columns.extend(ends.columns.iter().cloned());
+                    known.fails |= ends.fails;
+                }
+            }
+        }
+    }
+    Ok(all)
+}
+
+/// An input column that an operator passes on or aggregates.
+struct Passed {
+    from: usize,
+    to: usize,
+    keeps_null: bool,
+}
+
+/// The column that an expression passes on, perhaps cast.
+fn value_of(expr: &Expr) -> Option<usize> {
+    match &expr.kind {
+        ExprKind::Cast { input, .. } => value_of(input),
+        _ => column_of(expr),
+    }
+}
+
+fn passed(graph: &Graph, node: &Node, input: usize) -> Result<Vec<Passed>, PlannerError> {
+    let pass = |from, to| Passed { from, to, keeps_null: true };
+    if let OperatorKind::Calc(calc) = &node.kind {
+        let columns = calc.project.iter().enumerate();
+        return Ok(columns.filter_map(|(to, expr)| Some(pass(value_of(expr)?, to))).collect());
+    }
+    let columns = graph.columns(node)?.into_iter().take(node.schema.len()).enumerate();
+    let handed = columns.filter_map(|(to, column)| match column.origin {
+        Origin::Input(at, from) | Origin::Outer(at, from) if at == input => Some(pass(from, to)),
+        _ => None,
+    });
+    // The arguments of a global phase are partial results.
+    let is_global = matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.phase == Phase::Global);
+    let (keys, calls) = node.kind.grouped().filter(|_| !is_global).unwrap_or_default();
+    let aggregated = (keys.len()..).zip(calls).filter_map(|(to, call)| {
+        Some(Passed { from: call.arg?, to, keeps_null: call.function != AggregateFunction::Count })
+    });
+    Ok(handed.chain(aggregated).collect())
+}

@@ -1,0 +1,313 @@
+//! The meaning of each operator's state ([`Meaning`]), derived from the graph of the whole job before it is divided.
+//!
+//! Rows are followed from the tables. A column is named by the table columns that it is computed from, not by its
+//! position, and conditions are recorded separately. So a change that does not affect what an operator counts does not
+//! change its meaning.
+
+use super::columns::column_of;
+use super::{Graph, Node, Port, ends, id};
+use crate::replace::meaning::{Input, Meaning, Meanings, Part};
+use ef_proto::expr::Expr;
+use ef_proto::ids::OperatorId;
+use ef_proto::keys::hash_bytes;
+use ef_proto::plan::{
+    Aggregate, JoinKind, OperatorKind, Output, Phase, Time, Window, WindowAggregate, error_schema, zone_identity,
+};
+use ef_proto::schema::{Field, Schema};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Limit for the distinct paths from a table to an operator.
+const FLOWS_MAX: usize = 256;
+
+/// Names above this length are hashed.
+const NAME_BYTES_MAX: usize = 80;
+
+/// The lineage of rows with one origin: their columns and the filters that they have passed.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Flow {
+    from: String,
+    columns: Vec<String>,
+    filters: BTreeSet<String>,
+    /// The filters applied since the last stateful operator.
+    since: BTreeSet<String>,
+    /// The nearest upstream stateful operator.
+    behind: Option<OperatorId>,
+}
+
+/// The meaning of each stateful operator. `ids`: those of all operators, in the graph's order.
+pub fn meanings(graph: &Graph, ids: &[OperatorId]) -> Meanings {
+    let mut all = All { graph, ids, flows: Vec::new(), meanings: Vec::new() };
+    let ends = ends::tables(graph);
+    for (node, tables) in graph.nodes.iter().zip(ends) {
+        let mut meaning = node.kind.has_state().then(|| all.meaning(node));
+        let mut flows = all.leaving(node, meaning.as_ref());
+        flows.sort();
+        flows.dedup();
+        if flows.len() > FLOWS_MAX {
+            let from = all.ids[all.flows.len()].to_string();
+            flows = vec![all.opaque(from, node)];
+        }
+        if let Some(meaning) = &mut meaning {
+            meaning.ends = tables.into_iter().map(str::to_owned).collect();
+        }
+        all.flows.push(flows);
+        all.meanings.push(meaning);
+    }
+    let All { meanings, .. } = all;
+    ids.iter().zip(meanings).filter_map(|(id, meaning)| Some((*id, meaning?))).collect()
+}
+
+struct All<'a> {
+    graph: &'a Graph,
+    ids: &'a [OperatorId],
+    /// The output flows of each operator visited so far.
+    flows: Vec<Vec<Flow>>,
+    meanings: Vec<Option<Meaning>>,
+}
+
+impl All<'_> {
+    fn arriving(&self, ports: &[Port]) -> Vec<Flow> {
+        let of = |port: &Port| match port.output {
+            Output::Main => self.flows[port.node.0].clone(),
+            Output::Late => {
+                let late = |flow: Flow| Flow { from: format!("late rows of {}", flow.from), ..flow };
+                self.arriving(&self.graph.nodes[port.node.0].inputs[0]).into_iter().map(late).collect()
+            }
+            Output::Errors => {
+                let columns = error_schema().fields.into_iter().map(|field| field.name).collect();
+                let from = format!("undecodable rows of {}", self.ids[port.node.0]);
+                vec![Flow { from, columns, filters: BTreeSet::new(), since: BTreeSet::new(), behind: None }]
+            }
+        };
+        ports.iter().flat_map(of).collect()
+    }
+
+    /// A flow for an output of which only the origin is known.
+    fn opaque(&self, from: String, node: &Node) -> Flow {
+        let columns = (0..node.schema.len()).map(|at| format!("c{at}")).collect();
+        let behind = node.kind.has_state().then(|| self.ids[self.flows.len()]);
+        Flow { from, columns, filters: BTreeSet::new(), since: BTreeSet::new(), behind }
+    }
+
+    fn leaving(&self, node: &Node, meaning: Option<&Meaning>) -> Vec<Flow> {
+        let first = || node.inputs.first().map(|ports| self.arriving(ports)).unwrap_or_default();
+        let each = |change: &dyn Fn(&mut Flow)| -> Vec<Flow> {
+            let mut flows = first();
+            flows.iter_mut().for_each(change);
+            flows
+        };
+        match &node.kind {
+            OperatorKind::Source(source) => {
+                let columns = node.schema.fields.iter().map(|field| field.name.clone()).collect();
+                let (filters, since) = Default::default();
+                vec![Flow { from: source.table.clone(), columns, filters, since, behind: None }]
+            }
+            OperatorKind::Calc(calc) => each(&|flow| {
+                let passed = calc.filter.as_ref().map(|filter| expression(filter, &flow.columns));
+                flow.filters.extend(passed.clone());
+                flow.since.extend(passed);
+                flow.columns = calc.project.iter().map(|expr| expression(expr, &flow.columns)).collect();
+            }),
+            OperatorKind::Unnest(unnest) => each(&|flow| {
+                let items = flow.columns.get(unnest.column).cloned().unwrap_or_default();
+                flow.from = brief(format!("items of {items} outer {} of {}", unnest.outer, flow.from));
+                flow.columns.truncate(unnest.column);
+                let new = node.schema.fields.iter().skip(unnest.column).enumerate();
+                flow.columns.extend(new.map(|(at, field)| brief(format!("item {at} {} of {items}", field.name))));
+            }),
+            OperatorKind::Sink(_) => Vec::new(),
+            // The global phase merges the partial results of sites into the same windows as a single operator.
+            OperatorKind::WindowAggregate(window) if window.phase == Phase::Global => each(&|flow| {
+                flow.columns.truncate(window.keys.len() + window.aggregates.len());
+                add_results(flow, node, &meaning.expect("it has state").what);
+            }),
+            kind if kind.has_state() => self.results(node, meaning.expect("it has state")),
+            kind => each(&|flow| {
+                let added = kind.about().added(&named(&flow.columns, node));
+                if let OperatorKind::LookupJoin(join) = kind {
+                    let inner = if join.kind == JoinKind::Inner { "inner" } else { "" };
+                    let filter = join.filter.as_ref().map(Expr::to_string).unwrap_or_default();
+                    let passed = brief(format!("{inner} {added} {filter}"));
+                    flow.filters.insert(passed.clone());
+                    flow.since.insert(passed);
+                }
+                let new = node.schema.fields.iter().skip(flow.columns.len());
+                flow.columns.extend(new.map(|field| brief(format!("{added} {}", field.name))));
+            }),
+        }
+    }
+
+    /// The output flows of a stateful operator, one for each origin of its input rows.
+    fn results(&self, node: &Node, meaning: &Meaning) -> Vec<Flow> {
+        let id = self.ids[self.flows.len()];
+        if node.inputs.len() > 1 {
+            // One flow per pair of origins, so that adding a table to one side leaves the other pairs unchanged.
+            let side = |number| meaning.inputs.iter().filter(move |(_, input)| input.number == number);
+            let pair = |(left, l): (&String, &Input), (right, r): (&String, &Input)| Flow {
+                filters: BTreeSet::from([brief(format!("{:?} and {:?}", l.filters, r.filters))]),
+                ..self.opaque(
+                    brief(format!("{} of {left}: {:?} and {right}: {:?}", meaning.what, l.columns, r.columns)),
+                    node,
+                )
+            };
+            return side(0).flat_map(|left| side(1).map(move |right| pair(left, right))).collect();
+        }
+        let result = |mut flow: Flow| {
+            let mut before = std::mem::take(&mut flow.columns);
+            if meaning.is_updated {
+                before.pop(); // the row kind column
+            }
+            let name = |at: &usize| before.get(*at).cloned().unwrap_or_default();
+            let (keys, calls) = node.kind.grouped().unwrap_or_default();
+            let input = meaning.inputs.get(&flow.from).cloned().unwrap_or_default();
+            if matches!(node.kind, OperatorKind::TopN(_) | OperatorKind::Over(_)) {
+                flow.columns.clone_from(&before);
+            }
+            flow.columns.extend(keys.iter().map(name));
+            flow.columns.extend(calls.iter().map(|call| brief(called(call, &name))));
+            add_results(&mut flow, node, &meaning.what);
+            flow.from = brief(format!("{} by {:?} of {}", meaning.what, input.columns, flow.from));
+            Flow { behind: Some(id), since: BTreeSet::new(), ..flow }
+        };
+        self.arriving(&node.inputs[0]).into_iter().map(result).collect()
+    }
+
+    fn meaning(&self, node: &Node) -> Meaning {
+        if let OperatorKind::WindowAggregate(window) = &node.kind
+            && window.phase == Phase::Global
+        {
+            return self.of_slices(node);
+        }
+        let (grouped, time) = (node.kind.grouped(), node.kind.about().facts().time);
+        let (keys, calls) = grouped.unwrap_or_default();
+        let carried = match &node.kind {
+            OperatorKind::WindowAggregate(WindowAggregate { window: Window::Attached { start, end }, .. }) => {
+                vec![*start, *end]
+            }
+            _ => vec![],
+        };
+        let input = |ports: &[Port]| ports.first().map(|port| self.schema(*port)).unwrap_or_default();
+        let first = node.inputs.first().map(|ports| input(ports)).unwrap_or_default();
+        let types = |columns: &[usize]| -> Vec<String> {
+            columns.iter().filter_map(|at| Some(first.fields.get(*at)?.ty.to_string())).collect()
+        };
+        let what = match &node.kind {
+            OperatorKind::WindowAggregate(window) => {
+                let slices = if window.phase == Phase::Slices { "slices " } else { "" };
+                let clock = if window.time == Time::Processing { " by the clock" } else { "" };
+                let (zone, types) = (zone_identity(window.zone.as_deref()), types(&window.keys));
+                let windows = if carried.is_empty() { window.window.to_string() } else { "their windows".into() };
+                format!("{slices}{windows}{zone}{clock} ltz {} by {types:?}", window.ltz)
+            }
+            OperatorKind::GroupAggregate(group) => format!("groups by {:?}", types(&group.keys)),
+            kind => kind.about().identity(),
+        };
+        let part = |call: &Aggregate| Part { call: call.clone(), name: shown(call, &first), of: BTreeMap::new() };
+        let mut meaning = Meaning {
+            what,
+            keys: keys.len(),
+            parts: calls.iter().map(part).collect(),
+            columns: node.schema.len(),
+            is_partial: matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.phase.is_partial()),
+            counts: grouped.is_some(),
+            ..Meaning::default()
+        };
+        for (number, ports) in node.inputs.iter().enumerate() {
+            meaning.is_updated |= ports.iter().any(|port| self.graph.nodes[port.node.0].changelog);
+            let schema = input(ports);
+            for flow in self.arriving(ports) {
+                let name = |at: &usize| flow.columns.get(*at).cloned().unwrap_or_default();
+                let columns = if grouped.is_some() {
+                    let time = time.iter().map(|time| match time {
+                        Time::Event { column } => name(column),
+                        Time::Processing => String::new(),
+                    });
+                    format!("{:?}", keys.iter().chain(&carried).map(name).chain(time).collect::<Vec<_>>())
+                } else {
+                    let typed = flow.columns.iter().zip(&schema.fields);
+                    brief(format!(
+                        "{:?}",
+                        typed.map(|(name, field)| format!("{name}: {}", field.ty)).collect::<Vec<_>>()
+                    ))
+                };
+                let from = if number == 0 { flow.from.clone() } else { format!("{} as input {number}", flow.from) };
+                for (part, call) in meaning.parts.iter_mut().zip(calls) {
+                    part.of.entry(from.clone()).or_default().insert(called(call, &name));
+                }
+                let input: &mut Input = meaning.inputs.entry(from).or_default();
+                input.number = number;
+                input.columns.insert(columns);
+                input.filters.insert(flow.filters);
+                input.since.insert(flow.since);
+                meaning.behind.extend(flow.behind);
+            }
+        }
+        meaning
+    }
+
+    /// The meaning of a window aggregate that merges slices from several origins: the union of the slices' meanings.
+    fn of_slices(&self, node: &Node) -> Meaning {
+        let ports = node.inputs.iter().flatten();
+        let mut slices = ports.filter_map(|port| self.meanings[port.node.0].clone());
+        let mut all = slices.next().unwrap_or_default();
+        all.what = all.what.trim_start_matches("slices ").to_owned();
+        (all.columns, all.is_partial) = (node.schema.len(), false);
+        for other in slices {
+            for (from, input) in other.inputs {
+                let known = all.inputs.entry(from).or_default();
+                known.columns.extend(input.columns);
+                known.filters.extend(input.filters);
+                known.since.extend(input.since);
+            }
+            for (part, more) in all.parts.iter_mut().zip(other.parts) {
+                more.of.into_iter().for_each(|(from, of)| part.of.entry(from).or_default().extend(of));
+            }
+            all.behind.extend(other.behind);
+        }
+        all
+    }
+
+    fn schema(&self, port: Port) -> Schema {
+        match port.output {
+            Output::Main => self.graph.nodes[port.node.0].schema.clone(),
+            _ => Schema::default(),
+        }
+    }
+}
+
+/// Names the columns that have no name yet.
+fn add_results(flow: &mut Flow, node: &Node, what: &str) {
+    let new = flow.columns.len()..node.schema.len();
+    flow.columns.extend(new.enumerate().map(|(at, _)| brief(format!("result {at} of {what}"))));
+}
+
+/// Formats an aggregate call, using `name` for its columns.
+fn called(call: &Aggregate, name: &dyn Fn(&usize) -> String) -> String {
+    let arg = call.arg.as_ref().map_or_else(|| "*".to_owned(), name);
+    let distinct = if call.distinct { "DISTINCT " } else { "" };
+    let filter = call.filter.as_ref().map(|filter| format!(" where {}", name(filter))).unwrap_or_default();
+    format!("{}({distinct}{arg}){filter}", call.sql())
+}
+
+/// Formats an aggregate call with the input's column names.
+fn shown(call: &Aggregate, input: &Schema) -> String {
+    called(call, &|at| input.fields.get(*at).map(|field| field.name.clone()).unwrap_or_default())
+}
+
+fn expression(expr: &Expr, columns: &[String]) -> String {
+    let name = |at: usize| columns.get(at).map(|name| format!("`{name}`"));
+    match column_of(expr) {
+        Some(at) => columns.get(at).cloned().unwrap_or_default(),
+        None => brief(id::named(&id::expression(expr), name)),
+    }
+}
+
+/// The schema of an operator's input, with the given column names.
+fn named(columns: &[String], node: &Node) -> Schema {
+    let of = |(name, field): (&String, &Field)| Field { name: name.clone(), ..field.clone() };
+    Schema::new(columns.iter().zip(&node.schema.fields).map(of).collect())
+}
+
+fn brief(text: String) -> String {
+    if text.len() <= NAME_BYTES_MAX { text } else { format!("{:016x}", hash_bytes(text.as_bytes())) }
+}

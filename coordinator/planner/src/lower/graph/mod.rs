@@ -1,0 +1,166 @@
+//! The job's operators before parallelism is decided. Each appears once, however often the SQL repeats it.
+//!
+//! Equal operators over equal inputs are one node, so a repeated subquery is computed once and has several readers.
+//! Column positions count, column names do not. A node is always added after its inputs.
+
+pub mod columns;
+pub mod ends;
+pub mod id;
+pub mod meaning;
+pub mod narrow;
+pub mod phases;
+pub mod time_zone;
+pub mod upsert;
+
+use crate::text::error::{PlannerError, internal};
+use columns::{identity, insertion};
+use ef_proto::connector::Given;
+use ef_proto::expr::Expr;
+use ef_proto::plan::{Calc, Column, OperatorKind, Output, error_schema};
+use ef_proto::schema::{DataType, Schema};
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct NodeId(pub usize);
+
+/// One output of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Port {
+    pub node: NodeId,
+    pub output: Output,
+}
+
+impl Port {
+    pub const fn main(node: usize) -> Port {
+        Port { node: NodeId(node), output: Output::Main }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Node {
+    /// The operator. Window aggregates are all `Phase::Single` until the job is divided among tiers.
+    pub kind: OperatorKind,
+    /// The ports that feed each input.
+    pub inputs: Vec<Vec<Port>>,
+    /// The columns of the main output; `_op` is the last one of a changelog.
+    pub schema: Schema,
+    pub changelog: bool,
+}
+
+impl Node {
+    /// The node's name in `efctl explain` and in messages.
+    pub fn label(&self) -> String {
+        self.kind.about().label(&self.schema)
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Graph {
+    pub nodes: Vec<Node>,
+    /// Table options that workers must parse again, see [`Given`].
+    pub given: BTreeMap<NodeId, Given>,
+    by_content: HashMap<String, NodeId>,
+}
+
+impl Graph {
+    /// Adds a node, or returns an existing equal one. `schema` excludes `_op`.
+    pub fn add(&mut self, kind: OperatorKind, inputs: Vec<Vec<Port>>, schema: Schema, changelog: bool) -> Port {
+        let inputs: Vec<Vec<Port>> = inputs.into_iter().map(|ports| self.distinct(ports)).collect();
+        let content = format!("{kind:?} {inputs:?}");
+        let found = self.by_content.get(&content).copied();
+        let node = found.unwrap_or_else(|| {
+            let id = self.push(kind, inputs, schema, changelog);
+            self.by_content.insert(content, id);
+            id
+        });
+        Port { node, output: Output::Main }
+    }
+
+    /// Records the options from which a node's connector was parsed, if workers must parse them again.
+    pub fn give(&mut self, port: Port, given: Given) {
+        if given.is_needed() {
+            self.given.insert(port.node, given);
+        }
+    }
+
+    fn push(&mut self, kind: OperatorKind, inputs: Vec<Vec<Port>>, schema: Schema, changelog: bool) -> NodeId {
+        let schema = if changelog && !matches!(kind, OperatorKind::Sink(_)) { schema.with_op() } else { schema };
+        self.nodes.push(Node { kind, inputs, schema, changelog });
+        NodeId(self.nodes.len() - 1)
+    }
+
+    /// `SELECT … FROM t UNION ALL SELECT … FROM t` reads the same rows over two edges. So a repeated port gets an
+    /// additional operator that passes its rows on unchanged.
+    fn distinct(&mut self, ports: Vec<Port>) -> Vec<Port> {
+        let mut seen = HashSet::new();
+        let mut out = Vec::with_capacity(ports.len());
+        for port in ports {
+            if seen.insert(port) {
+                out.push(port);
+                continue;
+            }
+            let Node { schema, changelog, .. } = self.nodes[port.node.0].clone();
+            let kind = OperatorKind::Calc(Calc { filter: None, project: identity(&schema) });
+            let id = self.push(kind, vec![vec![port]], Schema::default(), changelog);
+            self.nodes[id.0].schema = schema;
+            out.push(Port { node: id, output: Output::Main });
+        }
+        out
+    }
+
+    /// The columns of an output with their names in the query.
+    pub fn schema(&self, port: Port) -> Schema {
+        let node = &self.nodes[port.node.0];
+        match port.output {
+            Output::Main => node.schema.clone(),
+            Output::Late => self.schema(node.inputs[0][0]),
+            Output::Errors => error_schema(),
+        }
+    }
+
+    /// The origin of each output column of an operator.
+    pub fn columns(&self, node: &Node) -> Result<Vec<Column>, PlannerError> {
+        let inputs: Vec<Schema> = node.inputs.iter().map(|ports| self.schema(ports[0])).collect();
+        node.kind.about().output(&inputs).map_err(internal)
+    }
+
+    /// Whether all sources of these ports are bounded.
+    pub fn ends(&self, ports: &[Port]) -> bool {
+        ports.iter().all(|port| {
+            let node = &self.nodes[port.node.0];
+            match &node.kind {
+                OperatorKind::Source(source) => source.connector.is_bounded(),
+                _ => node.inputs.iter().all(|ports| self.ends(ports)),
+            }
+        })
+    }
+
+    /// Whether every source upstream of these ports has a watermark or is bounded.
+    pub fn has_event_time(&self, ports: &[Port]) -> bool {
+        ports.iter().map(|port| &self.nodes[port.node.0]).all(|node| match &node.kind {
+            OperatorKind::Source(source) => source.watermark.is_some() || source.connector.is_bounded(),
+            _ => node.inputs.iter().all(|ports| self.has_event_time(ports)),
+        })
+    }
+
+    /// Turns plain rows into the insertions of a changelog, for a reader that also gets updates.
+    pub fn with_op(&mut self, ports: Vec<Port>, schema: &Schema) -> Vec<Port> {
+        self.changelog(ports, schema, insertion())
+    }
+
+    /// Converts the ports to a changelog unless they already are one. A source among them may have the row kind in its
+    /// last column, after `schema`.
+    pub fn as_changelog(&mut self, ports: Vec<Port>, schema: &Schema) -> Vec<Port> {
+        match ports.iter().all(|port| self.nodes[port.node.0].changelog) {
+            true => ports,
+            false => self.changelog(ports, schema, Expr::column(schema.len(), DataType::Int8)),
+        }
+    }
+
+    fn changelog(&mut self, ports: Vec<Port>, schema: &Schema, op: Expr) -> Vec<Port> {
+        let mut project = identity(schema);
+        project.push(op);
+        let kind = OperatorKind::Calc(Calc { filter: None, project });
+        vec![self.add(kind, vec![ports], schema.clone(), true)]
+    }
+}

@@ -1,0 +1,127 @@
+//! Lowers optimised logical plans to the operator graph, in steps. [`relation`] translates the plan nodes to the
+//! operators of one [`graph`], each once for the whole job. [`place`] extracts the part of one tier and site if the job
+//! is divided, and chooses the workers. [`spread`] adds subtasks, exchanges and the two phases of window aggregates.
+//! SQL that the runtime does not support is rejected here by name; nothing else may fail.
+//!
+//! Operator ids depend only on the first step ([`graph::id`]), so that parallelism, placement and SET options do not change them.
+
+pub mod config;
+pub mod graph;
+pub mod place;
+pub mod relation;
+pub mod spread;
+
+use crate::bind::bound::Bound;
+use crate::contract::options::PlanOptions;
+use crate::replace::bridges::Bridges;
+use crate::replace::meaning::Meanings;
+use crate::text::error::{PlannerError, Span, internal};
+use ef_proto::connector::Given;
+use ef_proto::function::module;
+use ef_proto::place::Tier;
+use ef_proto::plan::Plan;
+use graph::{Graph, id, narrow, time_zone};
+use place::cut;
+use relation::Lowering;
+use relation::side::SideOutputs;
+use relation::sink::Sinks;
+use relation::source::Sources;
+use std::collections::BTreeMap;
+
+/// The lowered plan of one part of a job.
+pub struct Lowered {
+    pub plan: Plan,
+    /// The tiers that run parts of the job.
+    pub tiers: Vec<Tier>,
+    /// The bridges between the parts.
+    pub bridges: Bridges,
+    /// The meaning of each stateful operator, for all parts of the job.
+    pub meanings: Meanings,
+}
+
+pub fn lower(bound: Bound, options: &PlanOptions) -> Result<Lowered, PlannerError> {
+    let settings = config::Settings::parse(&bound.config, options)?;
+    if bound.inserts.is_empty() {
+        let what = "nothing to run: the file has no INSERT INTO statement and no final SELECT";
+        // Include the output of DESCRIBE and SHOW in the error.
+        let shown: String = bound.notices.iter().map(|notice| format!("{notice}\n")).collect();
+        return Err(PlannerError::new(format!("{shown}{what}"), Span::UNKNOWN));
+    }
+    let mut lowering = Lowering {
+        sources: Sources::new(&bound.inserts, &bound.catalog, &settings, options.cut.as_ref())?,
+        settings: &settings,
+        graph: Graph::default(),
+        sides: SideOutputs::default(),
+        places: BTreeMap::new(),
+        filtered: false,
+        versions: None,
+        versioned: false,
+    };
+    let mut sinks = Sinks::default();
+    let mut statements = Vec::new();
+    for insert in &bound.inserts {
+        let rel = lowering.plan(&insert.plan).map_err(|error| error.or_at(insert.span))?;
+        sinks.add(insert, rel, &mut lowering.graph).map_err(|error| error.or_at(insert.span))?;
+        statements.resize(lowering.graph.nodes.len(), insert.span);
+    }
+    let Lowering { mut graph, sources, sides, places, .. } = lowering;
+    sides.connect(&sources, &bound.catalog, &mut graph, &mut sinks)?;
+    let mut declared = sources.constraints();
+    declared.extend(places);
+    declared.extend(sinks.finish(&bound.catalog, settings.state_ttl_ms.filter(|ms| *ms > 0), &mut graph)?);
+    statements.resize(graph.nodes.len(), Span::UNKNOWN);
+    if let Some(zone) = &bound.catalog.zone {
+        time_zone::localize(&mut graph, zone)?;
+    }
+    let ids = id::ids(&graph);
+    let given = std::mem::take(&mut graph.given);
+    let nulls = bound.config.get("table.exec.sink.not-null-enforcer");
+    let placement = place::PlacementInput {
+        catalog: &bound.catalog,
+        tables: &declared,
+        site_keys: &sources.site_keys(),
+        residency: &sources.residency(),
+        max_holds_ms: &sources.max_holds_ms(),
+        job: settings.tier,
+        drops_nulls: nulls.is_some_and(|set| set.value.eq_ignore_ascii_case("DROP")),
+        inserts: &bound.inserts,
+        statements: &statements,
+    };
+    let mut part = cut::part(graph, ids.clone(), &placement, options.cut.as_ref())?;
+    narrow::narrow(&mut part.graph);
+    let mut overrides = options.overrides.clone();
+    for (node, parallelism) in sources.parallelisms() {
+        overrides.entry(ids[node.0]).or_insert(parallelism);
+    }
+    // Overrides for operators in other parts of the job are applied there.
+    overrides.retain(|id, _| part.ids.contains(id) || !ids.contains(id));
+    let (operators, edges) = spread::spread(&part.graph, &part.ids, &part.constraints, &settings, &overrides)?;
+    let mut config = config::normalised(bound.config);
+    config::for_sites(&mut config, &operators, settings.at_site);
+    let (name, max_parallelism) = (settings.name.clone(), settings.max_parallelism);
+    let functions = bound.catalog.functions.values();
+    let modules = functions.map(|own| (digest_of(&own.reference), own.module.as_ref().clone())).collect();
+    let given = given.into_iter().map(|(node, given)| Given { operator: ids[node.0], ..given });
+    let given = given.filter(|given| operators.iter().any(|op| op.id == given.operator)).collect();
+    let plan = Plan {
+        name,
+        operators,
+        edges,
+        max_parallelism,
+        config,
+        modules,
+        given,
+        heirs: Vec::new(),
+        earlier: Vec::new(),
+    };
+    plan.validate().map_err(internal)?;
+    let cut::Part { tiers, bridges, meanings, .. } = part;
+    Ok(Lowered { plan, tiers, bridges, meanings })
+}
+
+fn digest_of(reference: &str) -> String {
+    module::of_reference(reference).map_or_else(String::new, |(_, digest)| digest.to_string())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,167 @@
+//! Names of the bridges between tiers, and of the columns that cross them.
+//!
+//! A site may hold rows that it produced under an earlier revision of the job, and the new revision must find them
+//! under the same names. So names derive from the origin and the target of rows, not from the filters and projections
+//! in between. A computed column is identified by the table columns that it becomes
+//! ([`sent_as`](ef_proto::connector::sent_as)).
+
+use crate::lower::graph::columns::column_of;
+use crate::lower::graph::ends::{self, Ends};
+use crate::lower::graph::{Graph, Node, Port, id};
+use crate::replace::meaning::ColumnNames;
+use crate::text::error::PlannerError;
+use ef_proto::connector::crossing_name;
+use ef_proto::ids::OperatorId;
+use ef_proto::keys::hash_bytes;
+use ef_proto::place::Tier;
+use ef_proto::plan::{OperatorKind, Output, error_schema};
+use ef_proto::schema::{Field, Schema};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// An output that crosses a bridge, and the tier that reads it.
+pub type Crossing = (Port, Tier);
+
+/// The id of each bridge, and the origins of its rows. `crossings` maps each crossing to the tables that its rows reach.
+pub fn ids(
+    graph: &Graph,
+    operators: &[OperatorId],
+    crossings: &BTreeMap<Crossing, BTreeSet<&str>>,
+) -> BTreeMap<Crossing, (OperatorId, BTreeSet<String>)> {
+    let mut origins: Vec<BTreeSet<String>> = Vec::with_capacity(graph.nodes.len());
+    let output = |port: Port| format!("{} {:?}", operators[port.node.0], port.output);
+    let origin = |port: Port, origins: &[BTreeSet<String>]| match port.output {
+        Output::Main if passes_rows(&graph.nodes[port.node.0]) => origins[port.node.0].clone(),
+        _ => BTreeSet::from([output(port)]),
+    };
+    for node in &graph.nodes {
+        origins.push(node.inputs.iter().flatten().flat_map(|port| origin(*port, &origins)).collect());
+    }
+    let key = |((port, tier), tables): (&Crossing, &BTreeSet<&str>)| {
+        let from = origin(*port, &origins);
+        let ends = format!("bridge of {from:?} into {tables:?} to {tier}");
+        (ends, from.into_iter().map(|from| format!("{from} to {tier}")).collect())
+    };
+    let keys: Vec<(String, BTreeSet<String>)> = crossings.iter().map(key).collect();
+    let id = |(crossing, (key, from)): (&Crossing, &(String, BTreeSet<String>))| {
+        // Several queries may share origin and target. Their bridges are then distinguished by the producing operator.
+        let alone = keys.iter().filter(|(other, _)| other == key).count() == 1;
+        let text = if alone { key.clone() } else { format!("{key} by {}", output(crossing.0)) };
+        (*crossing, (OperatorId(hash_bytes(text.as_bytes())), from.clone()))
+    };
+    crossings.keys().zip(&keys).map(id).collect()
+}
+
+/// Whether an operator is stateless and forwards its input rows one by one, changing only their columns.
+fn passes_rows(node: &Node) -> bool {
+    use OperatorKind::{Sink, Source, Unnest};
+    !node.kind.has_state() && !matches!(node.kind, Source(_) | Sink(_) | Unnest(_))
+}
+
+/// Derives stable column names from what each column is computed from.
+pub struct Columns<'a> {
+    graph: &'a Graph,
+    ids: &'a [OperatorId],
+    /// See [`Cut::columns`](crate::Cut::columns).
+    given: &'a ColumnNames,
+    /// The targets of each output column.
+    ends: BTreeMap<(Port, usize), Ends>,
+    /// The schema of each operator's main output.
+    schemas: Vec<Schema>,
+}
+
+impl<'a> Columns<'a> {
+    pub fn new(
+        graph: &'a Graph,
+        ids: &'a [OperatorId],
+        given: &'a ColumnNames,
+        drops_nulls: bool,
+    ) -> Result<Columns<'a>, PlannerError> {
+        let ends = ends::columns(graph, drops_nulls)?;
+        let mut columns = Columns { graph, ids, given, ends, schemas: Vec::with_capacity(graph.nodes.len()) };
+        for node in &graph.nodes {
+            let schema = columns.name(node);
+            columns.schemas.push(schema);
+        }
+        Ok(columns)
+    }
+
+    /// The schema of a bridge. Columns are nullable, because an earlier revision may not have sent them, unless a NULL
+    /// would fail the job.
+    pub fn crossing(&self, port: Port) -> Schema {
+        let mut schema = self.of(port);
+        for (at, field) in schema.fields.iter_mut().enumerate() {
+            let ends = self.ends.get(&(port, at)).cloned().unwrap_or_default();
+            field.name = crossing_name(&field.name, &ends.columns);
+            field.nullable = !ends.fails;
+        }
+        schema
+    }
+
+    fn of(&self, port: Port) -> Schema {
+        match port.output {
+            Output::Main => self.schemas[port.node.0].clone(),
+            Output::Late => by_position(&self.of(self.graph.nodes[port.node.0].inputs[0][0])),
+            Output::Errors => error_schema(),
+        }
+    }
+
+    fn name(&self, node: &Node) -> Schema {
+        let named = |name: &dyn Fn(usize, &Field) -> String| {
+            let fields = node.schema.fields.iter().enumerate();
+            Schema::new(fields.map(|(at, field)| Field { name: name(at, field), ..field.clone() }).collect())
+        };
+        match &node.kind {
+            // A source's id identifies its table, so the table's column names can be used.
+            OperatorKind::Source(_) => node.schema.clone(),
+            OperatorKind::Calc(calc) => {
+                let input = self.input(node);
+                named(&|at, _| match column_of(&calc.project[at]) {
+                    Some(column) => input.fields[column].name.clone(),
+                    None => short(&id::in_names(&id::expression(&calc.project[at]), &input)),
+                })
+            }
+            OperatorKind::Unnest(unnest) => {
+                let input = self.input(node);
+                let items =
+                    |field: &Field| short(&format!("item {} of {}", field.name, input.fields[unnest.column].name));
+                named(&|at, field| if at < unnest.column { input.fields[at].name.clone() } else { items(field) })
+            }
+            _ if passes_rows(node) => {
+                let input = self.input(node);
+                let added = node.kind.about().added(&input);
+                named(&|at, field| match input.fields.get(at) {
+                    Some(passed) => passed.name.clone(),
+                    None => short(&format!("{added} {}: {}", field.name, field.ty)),
+                })
+            }
+            // The operator's id determines the meaning of each column position, so name columns by position, unless the
+            // operator continues one of an earlier revision.
+            _ => match self.given.get(&self.ids[self.schemas.len()]) {
+                Some(names) if names.len() == node.schema.len() => named(&|at, _| names[at].clone()),
+                _ => by_position(&node.schema),
+            },
+        }
+    }
+
+    /// The columns of the first input. A column whose meaning differs between input edges is named after all of its meanings.
+    fn input(&self, node: &Node) -> Schema {
+        let edges: Vec<Schema> = node.inputs[0].iter().map(|port| self.of(*port)).collect();
+        let mut schema = edges[0].clone();
+        for (at, field) in schema.fields.iter_mut().enumerate() {
+            let names: BTreeSet<&str> = edges.iter().map(|edge| edge.fields[at].name.as_str()).collect();
+            if names.len() > 1 {
+                field.name = short(&format!("{names:?}"));
+            }
+        }
+        schema
+    }
+}
+
+fn by_position(schema: &Schema) -> Schema {
+    let fields = schema.fields.iter().enumerate();
+    Schema::new(fields.map(|(at, field)| Field { name: format!("c{at}"), ..field.clone() }).collect())
+}
+
+fn short(text: &str) -> String {
+    format!("{:016x}", hash_bytes(text.as_bytes()))
+}

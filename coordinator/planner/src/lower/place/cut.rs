@@ -1,0 +1,259 @@
+//! Extracts the part of a job that one tier and site runs: its operators, and a bridge for each edge to or from another part.
+//!
+//! Coordinators do not negotiate: each plans the whole SQL, which determines the ids, names and columns of both ends of a bridge.
+
+use super::bridge::{self, Columns, Crossing};
+use super::placed::Placed;
+use super::{Place, PlacementInput, feeds, opens, places, residency, tiers, uplink};
+use crate::contract::options::Cut;
+use crate::lower::graph::{Graph, Node, NodeId, Port, columns, ends, meaning};
+use crate::replace::bridges::{Bridge, Bridges};
+use crate::replace::meaning::Meanings;
+use crate::text::error::PlannerError;
+use ef_proto::connector::{BridgeGap, BridgeSink, BridgeSource, SinkConnector, SourceConnector, Uplink};
+use ef_proto::ids::OperatorId;
+use ef_proto::place::{Constraint, Tier};
+use ef_proto::plan::{OperatorKind, Output, Phase, Sink, Source};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub struct Part {
+    pub graph: Graph,
+    /// The id of each operator, as in the whole job.
+    pub ids: Vec<OperatorId>,
+    /// For each operator, the local workers that may run it.
+    pub constraints: Vec<Constraint>,
+    /// The tiers that run parts of the job, from the lowest. Empty: the job is not divided.
+    pub tiers: Vec<Tier>,
+    /// All bridges of the job, including those with no end in this part.
+    pub bridges: Bridges,
+    /// The meaning of each stateful operator, for all parts of the job.
+    pub meanings: Meanings,
+}
+
+/// Extracts the part that `cut` selects, or the whole job if it is None.
+pub fn part(
+    graph: Graph,
+    ids: Vec<OperatorId>,
+    placement: &PlacementInput,
+    cut: Option<&Cut>,
+) -> Result<Part, PlannerError> {
+    let whole = |graph: Graph, ids: Vec<OperatorId>| {
+        let constraints = tiers::constraints(&graph, placement.tables, placement.job);
+        let meanings = meaning::meanings(&graph, &ids);
+        Ok(Part { graph, ids, constraints, tiers: vec![], bridges: Bridges::new(), meanings })
+    };
+    let Some((cut, top)) = cut.and_then(|cut| Some((cut, cut.tiers.len().checked_sub(1)?))) else {
+        residency::check(&graph, placement, None)?;
+        return whole(graph, ids);
+    };
+    let places = places(&graph, placement, &cut.tiers)?;
+    residency::check(&graph, placement, Some((&places, cut)))?;
+    let levels: BTreeSet<usize> = places.iter().map(|place| place.level).chain([top]).collect();
+    let is_divided = levels.len() > 1;
+    if !is_divided && cut.is_top() {
+        return whole(graph, ids);
+    }
+    let Placed { graph, ids, places, moved: placed } = Placed::new(graph, ids, places, cut.slices);
+    let meanings = meaning::meanings(&graph, &ids);
+    let ends = ends::tables(&graph);
+    let mut crossings: BTreeMap<Crossing, BTreeSet<&str>> = BTreeMap::new();
+    for (index, place) in places.iter().enumerate().filter(|(index, _)| !opens(&graph, Port::main(*index))) {
+        let elsewhere = feeds(&graph, &graph.nodes[index]).into_iter().filter(|port| places[port.node.0] != *place);
+        for port in elsewhere {
+            crossings.entry((port, cut.tiers[place.level])).or_default().extend(&ends[index]);
+        }
+    }
+    let named = bridge::ids(&graph, &ids, &crossings);
+    let mut taken: BTreeSet<OperatorId> = named.values().map(|(id, _)| *id).collect();
+    let mut continued = |id| cut.continued.get(id).copied().filter(|old| taken.insert(*old)).unwrap_or(*id);
+    let bridges = named.iter().map(|(crossing, (id, _))| (*crossing, continued(id))).collect();
+    let mut cutter = Cutter {
+        whole: &graph,
+        ids: &ids,
+        places: &places,
+        cut,
+        bridges: &bridges,
+        max_holds_ms: placement.max_holds_ms.iter().map(|(node, ms)| (placed[node.0], *ms)).collect(),
+        uplinks: uplink::uplinks(&graph, placement.catalog, &crossings),
+        columns: Columns::new(&graph, &ids, &cut.columns, placement.drops_nulls)?,
+        part: Graph::default(),
+        part_ids: vec![],
+        moved: BTreeMap::new(),
+        arrived: BTreeMap::new(),
+    };
+    cutter.run();
+    let Cutter { part: graph, part_ids: ids, moved, columns, .. } = cutter;
+    let bridge = |(crossing, (_, from)): (&Crossing, &(_, BTreeSet<String>))| {
+        let tables = crossings[crossing].iter().map(|table| table.to_string()).collect();
+        let Place { level, sites } = &places[crossing.0.node.0];
+        let place = Constraint { tier: Some(cut.tiers[*level]), selector: sites.clone() };
+        (bridges[crossing], Bridge { columns: columns.crossing(crossing.0), from: from.clone(), tables, place })
+    };
+    let bridges = named.iter().map(bridge).collect();
+    let constraints = match cut.is_top() {
+        true => {
+            let here = |(node, table): (&NodeId, &Constraint)| Some((*moved.get(&placed[node.0])?, table.clone()));
+            let tables = placement.tables.iter().filter_map(here).collect();
+            let job = placement.job.filter(|tier| !cut.tiers[..top].contains(tier));
+            tiers::constraints(&graph, &tables, job)
+        }
+        // No constraints are needed, because all workers of a site are at that site.
+        false => vec![Constraint::default(); graph.nodes.len()],
+    };
+    let tiers = levels.into_iter().filter(|_| is_divided).map(|level| cut.tiers[level]).collect();
+    Ok(Part { graph, ids, constraints, tiers, bridges, meanings })
+}
+
+struct Cutter<'a> {
+    whole: &'a Graph,
+    ids: &'a [OperatorId],
+    places: &'a [Place],
+    cut: &'a Cut,
+    bridges: &'a BTreeMap<Crossing, OperatorId>,
+    max_holds_ms: BTreeMap<NodeId, u64>,
+    uplinks: BTreeMap<Crossing, Uplink>,
+    columns: Columns<'a>,
+    part: Graph,
+    part_ids: Vec<OperatorId>,
+    /// Maps node ids of the whole job to node ids of this part.
+    moved: BTreeMap<NodeId, NodeId>,
+    /// Maps outputs of other parts to the bridge sources that receive them in this part.
+    arrived: BTreeMap<Port, Port>,
+}
+
+impl Cutter<'_> {
+    fn run(&mut self) {
+        for (index, place) in self.places.iter().enumerate() {
+            if !self.cut.runs(place) || opens(self.whole, Port::main(index)) {
+                continue;
+            }
+            let here = self.copy(NodeId(index), place);
+            for ((port, to), id) in self.bridges.iter().filter(|((port, _), _)| port.node.0 == index) {
+                self.sink(*port, *to, *id, here);
+            }
+        }
+    }
+
+    /// Copies an operator of the whole job into this part and connects its inputs.
+    fn copy(&mut self, whole: NodeId, place: &Place) -> NodeId {
+        let mut node = self.whole.nodes[whole.0].clone();
+        for port in node.inputs.iter_mut().flatten() {
+            *port = match self.moved.get(&port.node) {
+                Some(node) => Port { node: *node, ..*port },
+                None if opens(self.whole, *port) => Port { node: self.copy(port.node, place), ..*port },
+                None => self.source(*port, place),
+            };
+        }
+        let here = self.push(node, self.ids[whole.0]);
+        self.moved.insert(whole, here);
+        here
+    }
+
+    fn push(&mut self, mut node: Node, id: OperatorId) -> NodeId {
+        // Rows from an earlier revision may lack columns, so make all columns nullable. Sinks keep their NOT NULL
+        // constraints and enforce them.
+        if !matches!(&node.kind, OperatorKind::Sink(sink) if sink.connector != SinkConnector::Stdout) {
+            node.schema.fields.iter_mut().for_each(|field| field.nullable = true);
+        }
+        self.part.nodes.push(node);
+        self.part_ids.push(id);
+        NodeId(self.part.nodes.len() - 1)
+    }
+
+    /// Adds the receiving end of a bridge to this part.
+    fn source(&mut self, port: Port, place: &Place) -> Port {
+        if let Some(arrived) = self.arrived.get(&port) {
+            return *arrived;
+        }
+        let id = self.bridges[&(port, self.cut.tiers[place.level])];
+        let physical = self.columns.crossing(port);
+        let source = Source {
+            table: format!("{} from {}", self.rows(port), self.cut.tiers[self.places[port.node.0].level]),
+            connector: SourceConnector::Bridge(BridgeSource {
+                stream: self.stream(id),
+                listen: String::new(),
+                // A site that has lost rows must not stop the others.
+                on_gap: BridgeGap::Continue,
+                max_hold_ms: self.max_hold_ms(port),
+                sites: Vec::new(),
+                excluded: Vec::new(),
+            }),
+            format: None,
+            project: columns::identity(&physical),
+            physical,
+            metadata: vec![],
+            // The watermark arrives over the bridge with the rows.
+            watermark: None,
+        };
+        let schema = self.whole.schema(port);
+        let node = Node { kind: OperatorKind::Source(source), inputs: vec![], schema, changelog: false };
+        let here = Port { node: self.push(node, id), output: Output::Main };
+        self.arrived.insert(port, here);
+        here
+    }
+
+    /// Adds the sending end of a bridge. `here` is the operator of this part whose output is sent to the parent.
+    fn sink(&mut self, port: Port, to: Tier, id: OperatorId, here: NodeId) {
+        let Uplink { log_bytes, drops_oldest, rate_limit, urgent } = self.uplinks[&(port, to)];
+        let bridge = BridgeSink {
+            stream: self.stream(id),
+            site: self.cut.site.clone(),
+            address: String::new(),
+            log_bytes: log_bytes.unwrap_or(BridgeSink::LOG_BYTES),
+            drops_oldest,
+            rate_limit,
+            urgent,
+        };
+        let sink = Sink {
+            table: format!("{} to {to}", self.rows(port)),
+            connector: SinkConnector::Bridge(bridge),
+            format: None,
+            changelog: false,
+            keys: vec![],
+        };
+        let inputs = vec![vec![Port { node: here, ..port }]];
+        let mut schema = self.columns.crossing(port);
+        schema.fields.iter_mut().for_each(|field| field.nullable = true);
+        let node = Node { kind: OperatorKind::Sink(sink), inputs, schema, changelog: false };
+        self.push(node, id);
+    }
+
+    fn stream(&self, bridge: OperatorId) -> String {
+        format!("{}/{bridge}", self.cut.job)
+    }
+
+    /// The smallest `'offline.max-hold'` of the upstream source tables.
+    fn max_hold_ms(&self, port: Port) -> Option<u64> {
+        let inputs = self.whole.nodes[port.node.0].inputs.iter().flatten();
+        inputs.filter_map(|port| self.max_hold_ms(*port)).chain(self.max_holds_ms.get(&port.node).copied()).min()
+    }
+
+    /// A label that names the tables the rows come from.
+    fn rows(&self, port: Port) -> String {
+        let (mut what, mut tables, mut from) = ("", BTreeSet::new(), vec![port]);
+        while let Some(port) = from.pop() {
+            let node = &self.whole.nodes[port.node.0];
+            what = match port.output {
+                Output::Main => what,
+                Output::Late => "late rows of ",
+                Output::Errors => "undecodable rows of ",
+            };
+            match &node.kind {
+                OperatorKind::Source(source) => drop(tables.insert(source.table.as_str())),
+                OperatorKind::WindowAggregate(window) if window.phase == Phase::Slices => what = "slices of ",
+                _ => {}
+            }
+            from.extend(node.inputs.iter().flatten());
+        }
+        format!("{what}{}", tables.into_iter().collect::<Vec<_>>().join(", "))
+    }
+}
+
+impl Cut {
+    fn runs(&self, place: &Place) -> bool {
+        match place.level + 1 == self.tiers.len() {
+            true => self.is_top(),
+            false => self.tiers[place.level] == self.here && place.sites.matches(&self.site, &self.labels),
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! Placement of the operators of a job that is divided among tiers.
+//!
+//! Tables declare their placement. An operator that handles one row at a time runs where its input is. One that
+//! combines rows runs in the top tier, which receives the rows of all sites, unless its key determines the site
+//! (`'site.key'`). Rows only move to higher tiers, and only insert-only rows can move.
+
+pub mod bridge;
+pub mod cut;
+pub mod placed;
+pub mod residency;
+pub mod tiers;
+pub mod uplink;
+
+use super::graph::{Graph, Node, NodeId, Port};
+use crate::bind::bound::Insert;
+use crate::logical::catalog::Catalog;
+use crate::text::error::{PlannerError, Span};
+use ef_proto::connector::Residency;
+use ef_proto::place::{Constraint, Selector, Tier};
+use ef_proto::plan::{Column, Input, OperatorKind, Origin, Output, Rows, Time};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Where an operator runs: a tier, and a selection of its sites.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Place {
+    /// The tier's index among the job's tiers, starting with the lowest.
+    pub level: usize,
+    /// The selected sites; empty means all sites of the tier. Always empty for the top tier.
+    pub sites: Selector,
+}
+
+/// Everything in the SQL that restricts where operators run.
+pub struct PlacementInput<'a> {
+    pub catalog: &'a Catalog,
+    /// The placement of the tables that operators read, write and look up.
+    pub tables: &'a BTreeMap<NodeId, Constraint>,
+    /// For each source, the columns whose values each belong to a single site (`'site.key'`).
+    pub site_keys: &'a BTreeMap<NodeId, Vec<String>>,
+    /// For each source, the columns that must stay in its tier.
+    pub residency: &'a BTreeMap<NodeId, Residency>,
+    /// The `'offline.max-hold'` of each source table.
+    pub max_holds_ms: &'a BTreeMap<NodeId, u64>,
+    /// The job's default tier, from `SET 'tier'`.
+    pub job: Option<Tier>,
+    /// Whether `'table.exec.sink.not-null-enforcer'` is set to `'DROP'`.
+    pub drops_nulls: bool,
+    pub inserts: &'a [Insert],
+    /// The position of the statement that each operator was created for.
+    pub statements: &'a [Span],
+}
+
+/// Computes the placement of each operator. `tiers` is ordered from the lowest to the top tier.
+pub fn places(graph: &Graph, placement: &PlacementInput, tiers: &[Tier]) -> Result<Vec<Place>, PlannerError> {
+    let mut rules = Rules { graph, placement, tiers, places: Vec::new(), site_columns: Vec::new() };
+    for (index, node) in graph.nodes.iter().enumerate() {
+        let place = rules.place(index, node)?;
+        let columns = rules.site_columns(index, node)?;
+        rules.places.push(place);
+        rules.site_columns.push(columns);
+    }
+    rules.check_crossings()?;
+    Ok(rules.places)
+}
+
+/// The outputs that feed an operator, from the same or another tier. A Calc that only turns insert-only rows into a
+/// changelog is skipped: it runs with its reader, because only the insert-only rows can cross tiers.
+pub fn feeds(graph: &Graph, node: &Node) -> Vec<Port> {
+    let through = |port: &Port| match opens(graph, *port) {
+        true => feeds(graph, &graph.nodes[port.node.0]),
+        false => vec![*port],
+    };
+    node.inputs.iter().flatten().flat_map(through).collect()
+}
+
+/// Whether the port is a Calc that only converts insert-only rows to a changelog.
+pub fn opens(graph: &Graph, port: Port) -> bool {
+    let node = &graph.nodes[port.node.0];
+    let plain = |input: &Port| !is_changelog(graph, *input) || opens(graph, *input);
+    is_changelog(graph, port) && matches!(node.kind, OperatorKind::Calc(_)) && node.inputs.iter().flatten().all(plain)
+}
+
+fn is_changelog(graph: &Graph, port: Port) -> bool {
+    port.output == Output::Main && graph.nodes[port.node.0].changelog
+}
+
+struct Rules<'a> {
+    graph: &'a Graph,
+    placement: &'a PlacementInput<'a>,
+    tiers: &'a [Tier],
+    /// The placement of each operator visited so far.
+    places: Vec<Place>,
+    /// For each operator visited so far, the output columns whose value determines the site.
+    site_columns: Vec<BTreeSet<usize>>,
+}
+
+impl Rules<'_> {
+    fn place(&self, index: usize, node: &Node) -> Result<Place, PlannerError> {
+        let table = self.placement.tables.get(&NodeId(index)).filter(|table| !table.is_any());
+        let stays = match (&node.kind, table) {
+            (OperatorKind::Source(_), _) => return Ok(self.declared(table)),
+            (OperatorKind::Sink(sink), Some(_)) => return self.reached(self.declared(table), node, &sink.table),
+            (OperatorKind::LookupJoin(join), Some(_)) => return self.reached(self.declared(table), node, &join.table),
+            (OperatorKind::Sink(_), None) => {
+                let (job, fed) = (self.declared(None), self.meeting(node));
+                return Ok(if job.level > fed.level { job } else { fed });
+            }
+            (OperatorKind::GroupAggregate(_) | OperatorKind::TopN(_), _) => false,
+            (kind, _) => match kind.about().facts().inputs.as_slice() {
+                [Input { rows: Rows::ByKey(keys), .. }] => {
+                    let columns = self.input_columns(node, 0);
+                    keys.iter().any(|key| columns.contains(key))
+                }
+                [_, _] => {
+                    let (left, right) = (self.input_columns(node, 0), self.input_columns(node, 1));
+                    kind.pairs().iter().any(|(l, r)| left.contains(l) && right.contains(r))
+                }
+                _ => true,
+            },
+        };
+        Ok(if stays { self.meeting(node) } else { self.top() })
+    }
+
+    fn top(&self) -> Place {
+        Place { level: self.tiers.len() - 1, sites: Selector::default() }
+    }
+
+    /// The placement that a table or `SET 'tier'` declares. A tier without sites maps to the top tier.
+    fn declared(&self, table: Option<&Constraint>) -> Place {
+        let tier = table.and_then(|table| table.tier).or(self.placement.job);
+        match self.tiers.iter().position(|known| Some(*known) == tier).filter(|level| *level + 1 < self.tiers.len()) {
+            Some(level) => Place { level, sites: table.map(|table| table.selector.clone()).unwrap_or_default() },
+            None => self.top(),
+        }
+    }
+
+    fn inputs(&self, node: &Node) -> impl Iterator<Item = (Port, &Place)> {
+        feeds(self.graph, node).into_iter().map(|port| (port, &self.places[port.node.0]))
+    }
+
+    /// The common placement of all inputs, or the top tier if they differ.
+    fn meeting(&self, node: &Node) -> Place {
+        let mut inputs = self.inputs(node).map(|(_, place)| place);
+        let first = inputs.next();
+        first.filter(|first| inputs.all(|place| place == *first)).cloned().unwrap_or_else(|| self.top())
+    }
+
+    /// The placement of a sink or lookup table. It must not be in a lower tier than its input, or at other sites. A
+    /// table that names no sites is placed at the sites of its input.
+    fn reached(&self, mut at: Place, node: &Node, table: &str) -> Result<Place, PlannerError> {
+        if let Some((port, _)) = self.inputs(node).find(|(_, from)| from.level > at.level) {
+            return Err(self.below(&at, table, port));
+        }
+        if at == self.top() {
+            return Ok(at);
+        }
+        if at.sites.is_empty()
+            && let Some((_, near)) = self.inputs(node).find(|(_, from)| from.level == at.level)
+        {
+            at = near.clone();
+        }
+        let fits = |from: &Place| from.sites == at.sites || from.level < at.level && at.sites.is_empty();
+        match self.inputs(node).find(|(_, from)| !fits(from)) {
+            None => Ok(at),
+            Some((_, from)) => {
+                let sites = |place: &Place| match place.sites.is_empty() {
+                    true => "all sites".to_string(),
+                    false => format!("sites {}", place.sites),
+                };
+                let message = format!(
+                    "table `{table}` is at {} of tier {}, and gets rows of {}",
+                    sites(&at),
+                    self.tiers[at.level],
+                    sites(from)
+                );
+                let hint = "accepted: the 'site.selector' of the table that the rows are from, or a table for each";
+                Err(PlannerError::new(message, self.place_of(table, "site.selector")).hint(hint))
+            }
+        }
+    }
+
+    fn below(&self, at: &Place, table: &str, port: Port) -> PlannerError {
+        // Find the upstream operator that forced the rows into the higher tier.
+        let mut node = port.node;
+        while let Some((next, _)) = self.inputs(&self.graph.nodes[node.0]).next()
+            && self.inputs(&self.graph.nodes[node.0]).all(|(_, from)| *from == self.places[node.0])
+        {
+            node = next.node;
+        }
+        let (here, above) = (self.tiers[at.level], self.tiers[self.places[node.0].level]);
+        let key = "or 'site.key' = 'column' in the table that is read, when each value of a column of the GROUP BY or of the \
+                   join belongs to one site";
+        let (what, more) = match &self.graph.nodes[node.0].kind {
+            OperatorKind::Source(source) => (format!("table `{}` is", source.table), ""),
+            OperatorKind::GroupAggregate(_) => ("a GROUP BY without a window runs".into(), ""),
+            OperatorKind::TopN(_) => ("a ROW_NUMBER over all sites runs".into(), ""),
+            kind if kind.has_state() => {
+                let name = kind.about().facts().sql.split_once(' ').map_or("query", |(_, name)| name);
+                (format!("the {name} over all sites runs"), key)
+            }
+            _ => ("rows of several places meet".into(), ""),
+        };
+        let message = format!("table `{table}` is at tier {here}, and {what} at tier {above}: rows do not go down");
+        let hint = format!("accepted: a table at tier {above}{}{more}", if more.is_empty() { "" } else { ", " });
+        PlannerError::new(message, self.place_of(table, "tier")).hint(hint)
+    }
+
+    /// The SQL position of a table's option, or else of the table.
+    fn place_of(&self, table: &str, option: &str) -> Span {
+        self.placement.catalog.tables.get(table).map_or(Span::UNKNOWN, |table| table.place_of(option))
+    }
+
+    /// The columns of an input that determine the site on all of its edges.
+    fn input_columns(&self, node: &Node, input: usize) -> BTreeSet<usize> {
+        let columns = node.inputs[input].iter().map(|port| match port.output {
+            Output::Main => self.site_columns[port.node.0].clone(),
+            Output::Late | Output::Errors => BTreeSet::new(),
+        });
+        columns.reduce(|all, columns| &all & &columns).unwrap_or_default()
+    }
+
+    fn site_columns(&self, index: usize, node: &Node) -> Result<BTreeSet<usize>, PlannerError> {
+        if let OperatorKind::Source(_) = node.kind {
+            let keys = self.placement.site_keys.get(&NodeId(index)).into_iter().flatten();
+            return Ok(keys.filter_map(|key| node.schema.index_of(key)).collect());
+        }
+        let inputs: Vec<_> = (0..node.inputs.len()).map(|input| self.input_columns(node, input)).collect();
+        // The nullable side of an outer join does not determine the site, because NULL can occur at every site.
+        let kept = |(at, column): (usize, Column)| match column.origin {
+            Origin::Input(input, from) if inputs[input].contains(&from) => Some(at),
+            _ => None,
+        };
+        Ok(self.graph.columns(node)?.into_iter().enumerate().filter_map(kept).collect())
+    }
+
+    /// Checks rows that cross tiers: they must be insert-only, and must not feed processing-time windows, since they
+    /// may arrive a day late.
+    fn check_crossings(&self) -> Result<(), PlannerError> {
+        // For each operator, whether its rows have crossed a bridge.
+        let mut travelled: Vec<bool> = Vec::with_capacity(self.places.len());
+        for (index, node) in self.graph.nodes.iter().enumerate() {
+            let place = &self.places[index];
+            if let Some((port, _)) =
+                self.inputs(node).find(|(port, from)| *from != place && is_changelog(self.graph, *port))
+            {
+                return Err(self.updates_cross(port, place));
+            }
+            travelled.push(self.inputs(node).any(|(port, from)| from != place || travelled[port.node.0]));
+            if travelled[index] && node.kind.about().facts().time == Some(Time::Processing) {
+                let message = format!(
+                    "a window on processing time runs at tier {}, and its rows come from sites: what a site has kept while its \
+                     link was down would fall into one window",
+                    self.tiers[place.level]
+                );
+                let hint = "accepted: a window over the column of a WATERMARK; or 'site.key' = 'column' in the table that is read, \
+                            when each value of a column of the GROUP BY belongs to one site";
+                return Err(PlannerError::new(message, self.placement.statements[index]).hint(hint));
+            }
+        }
+        Ok(())
+    }
+
+    fn updates_cross(&self, port: Port, to: &Place) -> PlannerError {
+        let (from, to) = (self.tiers[self.places[port.node.0].level], self.tiers[to.level]);
+        // Below the top tier, only a changelog source produces updates, so find it.
+        let mut node = port.node;
+        while let Some(input) =
+            self.graph.nodes[node.0].inputs.iter().flatten().find(|input| is_changelog(self.graph, **input))
+        {
+            node = input.node;
+        }
+        let (table, span) = match &self.graph.nodes[node.0].kind {
+            OperatorKind::Source(source) => {
+                (format!("table `{}`", source.table), self.place_of(&source.table, "format"))
+            }
+            _ => ("a query".into(), self.placement.statements[node.0]),
+        };
+        let message = format!("{table} updates rows, and only final rows go up from tier {from} to tier {to}");
+        let hint = format!("accepted: results in a table at tier {from}, or a table to read at tier {to}");
+        PlannerError::new(message, span).hint(hint)
+    }
+}

@@ -1,0 +1,386 @@
+//! Enforces `'residency.columns'`: values that must not leave the tier of the table that they are read from.
+//!
+//! A value is tracked through every expression, join, window and model. Using it in WHERE, HAVING or ON does not count
+//! as leaving, although the filtered rows reveal something about it. Counts may leave, and so may aggregates over
+//! enough rows: with HAVING COUNT(v) >= n, where n is at least `'residency.min-rows'`, AVG(v) does not reveal a single
+//! value.
+
+use super::{Place, PlacementInput, feeds};
+use crate::bind::bound::Target;
+use crate::contract::options::Cut;
+use crate::logical::catalog::Table;
+use crate::lower::graph::id::named;
+use crate::lower::graph::{Graph, Node, NodeId, Port, phases};
+use crate::text::diagnose::span_of;
+use crate::text::error::{PlannerError, Span};
+use datafusion_common::tree_node::TreeNodeRecursion;
+use datafusion_expr::LogicalPlan;
+use ef_proto::connector::Residency;
+use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar};
+use ef_proto::function::Builtin;
+use ef_proto::function::marks::BLENDED;
+use ef_proto::place::Tier;
+use ef_proto::plan::{Aggregate, AggregateFunction, Column, OperatorKind, Origin, Output, error_schema};
+use ef_proto::schema::Field;
+use std::collections::BTreeSet;
+
+/// A value that must not leave its tier, and its column.
+#[derive(Clone, Debug)]
+struct RestrictedValue {
+    /// The index of the source node.
+    source: usize,
+    column: String,
+    /// The column that queries read: `column` itself, or a computed column derived from it.
+    read: String,
+    /// The expression that computes the value from the column.
+    expression: String,
+    /// For an aggregate: the COUNT of the aggregated values, and the other columns that have the same count.
+    count: Option<String>,
+    counts: BTreeSet<usize>,
+}
+
+impl RestrictedValue {
+    fn new(source: usize, column: &str, expression: String) -> RestrictedValue {
+        let (column, read) = (column.to_owned(), column.to_owned());
+        RestrictedValue { source, column, read, expression, count: None, counts: BTreeSet::new() }
+    }
+}
+
+/// The restricted value in each column of an output, if any.
+type Values = Vec<Option<RestrictedValue>>;
+
+/// Rejects a job in which a restricted value leaves its tier, over a bridge or into a table of a higher tier. `divided`
+/// holds the placement of the operators if sites run parts of the job.
+pub fn check(graph: &Graph, placement: &PlacementInput, divided: Option<(&[Place], &Cut)>) -> Result<(), PlannerError> {
+    if placement.residency.values().all(|residency| residency.columns.is_empty()) {
+        return Ok(());
+    }
+    let mut rules = Rules { graph, placement, values: Vec::with_capacity(graph.nodes.len()) };
+    for (index, node) in graph.nodes.iter().enumerate() {
+        let bridged = |port: &Port| {
+            let (places, cut) = divided.filter(|(places, _)| places[port.node.0] != places[index])?;
+            Some((cut.tiers[places[port.node.0].level], cut.tiers[places[index].level]))
+        };
+        let table = rules.tier(index).filter(|_| matches!(node.kind, OperatorKind::Sink(_)));
+        for port in feeds(graph, node) {
+            let sent = match &node.kind {
+                // Partial aggregates are sent, and one may cover a single row.
+                OperatorKind::WindowAggregate(window)
+                    if divided.is_some_and(|(_, cut)| cut.slices) && phases::splits(window) =>
+                {
+                    rules.aggregated(node, &window.keys, &window.aggregates)
+                }
+                _ => rules.values_of(port),
+            };
+            for kept in sent.into_iter().flatten() {
+                let own = rules.tier(kept.source);
+                let left = bridged(&port).or_else(|| own.zip(table).filter(|(own, table)| table > own));
+                if let Some((from, to)) = left {
+                    return Err(rules.leaves(&kept, index, from, to));
+                }
+            }
+        }
+        let values = rules.values(index, node)?;
+        rules.values.push(values);
+    }
+    Ok(())
+}
+
+struct Rules<'a> {
+    graph: &'a Graph,
+    placement: &'a PlacementInput<'a>,
+    /// The restricted values in the output of each operator visited so far.
+    values: Vec<Values>,
+}
+
+impl Rules<'_> {
+    /// The tier that a node's table declares, or else the job's tier.
+    fn tier(&self, node: usize) -> Option<Tier> {
+        self.placement.tables.get(&NodeId(node)).and_then(|table| table.tier).or(self.placement.job)
+    }
+
+    fn residency(&self, source: usize) -> Option<&Residency> {
+        self.placement.residency.get(&NodeId(source))
+    }
+
+    fn table(&self, source: usize) -> &Table {
+        match &self.graph.nodes[source].kind {
+            OperatorKind::Source(source) => &self.placement.catalog.tables[&source.table],
+            _ => unreachable!("values that stay come from tables"),
+        }
+    }
+
+    fn values_of(&self, port: Port) -> Values {
+        let node = &self.graph.nodes[port.node.0];
+        match port.output {
+            Output::Main => self.values[port.node.0].clone(),
+            Output::Late => self.values_of(node.inputs[0][0]),
+            // The error output has the raw row, and a message that may quote it.
+            Output::Errors => {
+                let source = port.node.0;
+                let column = self.residency(source).and_then(|residency| residency.columns.first());
+                let kept = |expression: &str| {
+                    Some(RestrictedValue::new(source, column?, format!("{expression} of an undecodable row")))
+                };
+                let fields = error_schema().fields.into_iter();
+                fields.map(|field| kept(&field.name).filter(|_| field.name == "raw" || field.name == "error")).collect()
+            }
+        }
+    }
+
+    /// The restricted values of an input, merged over all of its edges.
+    fn input(&self, node: &Node, input: usize) -> Values {
+        let edges = node.inputs[input].iter().map(|port| self.values_of(*port));
+        edges.reduce(|all, edge| all.into_iter().zip(edge).map(|(a, b)| self.both(a, b)).collect()).unwrap_or_default()
+    }
+
+    /// Merges two restricted values. The lower tier's restriction applies, and only columns that count the rows of both
+    /// remain valid counts.
+    fn both(&self, a: Option<RestrictedValue>, b: Option<RestrictedValue>) -> Option<RestrictedValue> {
+        match (a, b) {
+            (Some(a), Some(b)) => {
+                let counts = &a.counts & &b.counts;
+                let lower = if self.tier(b.source) < self.tier(a.source) { b } else { a };
+                Some(RestrictedValue { counts, ..lower })
+            }
+            (a, b) => a.or(b),
+        }
+    }
+
+    fn values(&self, index: usize, node: &Node) -> Result<Values, PlannerError> {
+        Ok(match &node.kind {
+            OperatorKind::Source(source) => {
+                let residency = self.residency(index);
+                let stays = |name: &String| residency.is_some_and(|residency| residency.columns.contains(name));
+                let kept = |field: &Field| {
+                    stays(&field.name).then(|| RestrictedValue::new(index, &field.name, field.name.clone()))
+                };
+                let physical: Values = source.physical.fields.iter().map(kept).collect();
+                let names = |column: usize| source.physical.fields[column].name.clone();
+                let computed = |(expr, field): (&Expr, &Field)| {
+                    let made = self.made(expr, &physical, &names)?;
+                    Some(RestrictedValue { read: field.name.clone(), ..made })
+                };
+                let columns = source.project.iter().zip(&node.schema.fields);
+                columns.map(|column| kept(column.1).or_else(|| computed(column))).collect()
+            }
+            OperatorKind::Calc(calc) => {
+                let mut input = self.input(node, 0);
+                for value in &mut input {
+                    let Some(kept) = value else { continue };
+                    let least = self.residency(kept.source).and_then(|residency| residency.min_rows);
+                    if let (Some(filter), Some(least)) = (&calc.filter, least)
+                        && kept.counts.iter().any(|count| is_at_least(filter, *count, least))
+                    {
+                        *value = None;
+                    }
+                }
+                let schema = self.graph.schema(node.inputs[0][0]);
+                let names =
+                    |column: usize| schema.fields.get(column).map(|field| field.name.clone()).unwrap_or_default();
+                let moved = |kept: RestrictedValue| {
+                    let counts = calc.project.iter().enumerate().filter(|(_, expr)| {
+                        matches!(bare(expr).kind, ExprKind::Column(column) if kept.counts.contains(&column))
+                    });
+                    RestrictedValue { counts: counts.map(|(at, _)| at).collect(), ..kept }
+                };
+                calc.project.iter().map(|expr| self.made(expr, &input, &names).map(moved)).collect()
+            }
+            kind => self.passed(node, kind)?,
+        })
+    }
+
+    /// The restricted values in the output of an operator that declares the origin of its columns.
+    fn passed(&self, node: &Node, kind: &OperatorKind) -> Result<Values, PlannerError> {
+        let columns = self.graph.columns(node)?;
+        let moved = |input: usize, kept: RestrictedValue| {
+            let is_count = |column: &Column| match column.origin {
+                Origin::Input(at, from) | Origin::Outer(at, from) => at == input && kept.counts.contains(&from),
+                Origin::Made(..) => false,
+            };
+            let counts = (0..columns.len()).filter(|at| is_count(&columns[*at])).collect();
+            RestrictedValue { counts, ..kept }
+        };
+        let input = |input| self.input(node, input).into_iter().map(|value| Some(moved(input, value?))).collect();
+        let mut inputs: Vec<Values> = (0..node.inputs.len()).map(input).collect();
+        // Equi-join keys have the same value, so they share their restrictions.
+        for (l, r) in kind.pairs() {
+            let both = self.both(inputs[0][*l].clone(), inputs[1][*r].clone());
+            (inputs[0][*l], inputs[1][*r]) = (both.clone(), both);
+        }
+        let value = |column: &Column| match &column.origin {
+            Origin::Input(input, from) | Origin::Outer(input, from) => inputs[*input][*from].clone(),
+            Origin::Made(from, text) => {
+                let of = from.iter().map(|from| inputs[0][*from].clone()).reduce(|a, b| self.both(a, b)).flatten()?;
+                Some(RestrictedValue {
+                    expression: text.replacen("{}", &of.expression, 1),
+                    counts: BTreeSet::new(),
+                    ..of
+                })
+            }
+        };
+        let mut values: Values = columns.iter().map(value).collect();
+        if let Some((keys, calls)) = kind.grouped() {
+            let aggregated = self.aggregated(node, keys, calls);
+            values.splice(..aggregated.len(), aggregated);
+        }
+        Ok(values)
+    }
+
+    /// The restricted value that an expression over these columns reveals, if any.
+    fn made(&self, expr: &Expr, input: &Values, names: &dyn Fn(usize) -> String) -> Option<RestrictedValue> {
+        let expr = bare(expr);
+        if let ExprKind::Column(column) = expr.kind {
+            return input[column].clone();
+        }
+        let mut read = None;
+        expr.visit_columns(&mut |column| read = self.both(read.take(), input[column].clone()));
+        let name =
+            |column: usize| Some(input.get(column)?.as_ref().map_or_else(|| names(column), |k| k.expression.clone()));
+        let mut shown = expr.clone();
+        as_written(&mut shown);
+        read.map(|kept| RestrictedValue { expression: named(&shown.to_string(), name), ..kept })
+    }
+
+    /// The restricted values in an aggregate's output: the keys, then the calls.
+    fn aggregated(&self, node: &Node, keys: &[usize], calls: &[Aggregate]) -> Values {
+        let input = self.input(node, 0);
+        let key = |key: &usize| input[*key].clone().map(|kept| RestrictedValue { counts: BTreeSet::new(), ..kept });
+        let of = |call: &Aggregate| {
+            let kept = input[call.arg?].clone().filter(|_| call.function != AggregateFunction::Count)?;
+            let is_single = !call.function.is(BLENDED);
+            let counts = calls.iter().enumerate().filter(|(_, count)| !is_single && self.counts(node, count, call));
+            let distinct = if call.distinct { "DISTINCT " } else { "" };
+            Some(RestrictedValue {
+                counts: counts.map(|(at, _)| keys.len() + at).collect(),
+                count: (!is_single).then(|| format!("COUNT({distinct}{})", kept.expression)),
+                expression: format!("{}({distinct}{})", call.sql(), kept.expression),
+                ..kept
+            })
+        };
+        keys.iter().map(key).chain(calls.iter().map(of)).collect()
+    }
+
+    /// Whether `count` is a lower bound for the number of values that `call` aggregates.
+    fn counts(&self, node: &Node, count: &Aggregate, call: &Aggregate) -> bool {
+        let (AggregateFunction::Count, Some(counted), Some(arg)) = (count.function, count.arg, call.arg) else {
+            return false;
+        };
+        // Compare without casts: AVG casts its argument, and so reads a different column than COUNT.
+        let meaning = |port: &Port, column: usize| match &self.graph.nodes[port.node.0].kind {
+            OperatorKind::Calc(calc) if port.output == Output::Main => bare(&calc.project[column]).clone(),
+            _ => Expr::column(column, count.arg_ty.clone()),
+        };
+        let same = node.inputs[0].iter().all(|port| meaning(port, counted).kind == meaning(port, arg).kind);
+        same && (count.distinct || !call.distinct) && (call.filter.is_none() || count.filter == call.filter)
+    }
+
+    fn leaves(&self, kept: &RestrictedValue, reader: usize, from: Tier, to: Tier) -> PlannerError {
+        let (table, kind) = (self.table(kept.source), &self.graph.nodes[reader].kind);
+        let (what, gathers) = match kind {
+            OperatorKind::Sink(sink) => (format!("table `{}`", sink.table), false),
+            kind => (kind.about().facts().sql.into(), kind.has_state()),
+        };
+        let name = &table.name;
+        let message = format!(
+            "`{}` would leave tier {from} for {what} at tier {to}, and column `{}` of table `{name}` stays by \
+             'residency.columns'",
+            kept.expression, kept.column
+        );
+        let least = self.residency(kept.source).and_then(|residency| residency.min_rows);
+        let found = self.find(kind, reader, &kept.read);
+        // Late rows are written with all their columns where the window aggregate runs.
+        let is_late = gathers && found.is_none() && table.options.contains_key("late.table");
+        let hint = match (&kept.count, least) {
+            (Some(count), Some(least)) if !gathers => {
+                format!("accepted: HAVING {count} >= {least}, which leaves smaller groups out")
+            }
+            (Some(count), None) if !gathers => {
+                format!("accepted: 'residency.min-rows' = '10' in table `{name}`, with HAVING {count} >= 10")
+            }
+            _ if is_late => "accepted: no 'late.table', whose rows have all columns".into(),
+            _ if matches!(kind, OperatorKind::GroupAggregate(_) | OperatorKind::TopN(_)) => format!(
+                "accepted: a GROUP BY over a window, with a column among its keys that is the 'site.key' of table `{name}`, or \
+                 METADATA `site`: that runs at tier {from}"
+            ),
+            _ if gathers => format!(
+                "accepted: among the keys a column that is the 'site.key' of table `{name}`, or METADATA `site`: then it runs at \
+                 tier {from}"
+            ),
+            _ => format!("accepted: a table at tier {from}, or a query without this column"),
+        };
+        let side = ["late.table", "error.table"].into_iter().find(|key| match kind {
+            OperatorKind::Sink(sink) => table.options.get(*key) == Some(&sink.table),
+            _ => is_late && *key == "late.table",
+        });
+        let statement = self.queries(kind, reader).next().map(|(_, span)| span).filter(|_| !is_late);
+        let option = || table.place_of(side.unwrap_or("residency.columns"));
+        PlannerError::new(message, found.or(statement).unwrap_or_else(option)).hint(hint)
+    }
+
+    /// The queries that an operator was created for.
+    fn queries(&self, kind: &OperatorKind, index: usize) -> impl Iterator<Item = (&LogicalPlan, Span)> {
+        let written = match kind {
+            OperatorKind::Sink(sink) => Some(sink.table.clone()),
+            _ => None,
+        };
+        let placement = self.placement;
+        let is_for = move |target: &Target, span: Span| match (target, &written) {
+            (_, None) => span == placement.statements[index],
+            (Target::Table(name), Some(table)) => name == table,
+            (Target::Stdout, Some(table)) => table == "stdout",
+        };
+        placement.inserts.iter().filter(move |insert| is_for(&insert.target, insert.span)).map(|i| (&i.plan, i.span))
+    }
+
+    /// The SQL position where these queries refer to a column, preferably outside a WHERE.
+    fn find(&self, kind: &OperatorKind, index: usize, column: &str) -> Option<Span> {
+        let mut found = BTreeSet::new();
+        for (plan, _) in self.queries(kind, index) {
+            let _ = plan.apply_with_subqueries(|plan| {
+                let is_filter = matches!(plan, LogicalPlan::Filter(_));
+                for expr in plan.expressions() {
+                    let columns = expr.column_refs().into_iter().filter(|read| read.name == column);
+                    let spans = columns.map(|read| span_of(&datafusion_expr::Expr::Column(read.clone())));
+                    found.extend(spans.filter(Span::is_known).map(|span| (is_filter, span)));
+                }
+                Ok(TreeNodeRecursion::Continue)
+            });
+        }
+        found.first().map(|(_, span)| *span)
+    }
+}
+
+/// The expression without casts, which change neither the origin of a value nor whether it is NULL.
+fn bare(expr: &Expr) -> &Expr {
+    match &expr.kind {
+        ExprKind::Cast { input, safe: false } => bare(input),
+        _ => expr,
+    }
+}
+
+/// Renames the functions in an expression to their SQL names, for messages.
+fn as_written(expr: &mut Expr) {
+    if let ExprKind::Call { function, .. } = &mut expr.kind {
+        *function = function.trim_start_matches(Builtin::PREFIX).to_uppercase();
+    }
+    expr.children_mut().into_iter().for_each(as_written);
+}
+
+/// Whether a filter passes only rows in which this column is at least `least`.
+fn is_at_least(filter: &Expr, column: usize, least: u64) -> bool {
+    let ExprKind::Binary { op, left, right } = &filter.kind else { return false };
+    let is_column = |expr: &Expr| matches!(bare(expr).kind, ExprKind::Column(found) if found == column);
+    let literal = |expr: &Expr| match bare(expr).kind {
+        ExprKind::Literal(Scalar::Int(value)) => u64::try_from(value).ok(),
+        _ => None,
+    };
+    match op {
+        BinaryOp::And => is_at_least(left, column, least) || is_at_least(right, column, least),
+        BinaryOp::GtEq | BinaryOp::Eq if is_column(left) => literal(right).is_some_and(|value| value >= least),
+        BinaryOp::Gt if is_column(left) => literal(right).is_some_and(|value| value >= least - 1),
+        BinaryOp::LtEq if is_column(right) => literal(left).is_some_and(|value| value >= least),
+        BinaryOp::Lt if is_column(right) => literal(left).is_some_and(|value| value >= least - 1),
+        _ => false,
+    }
+}

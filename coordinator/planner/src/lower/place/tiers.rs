@@ -1,0 +1,46 @@
+//! Computes the tier and site constraints of operators: tables declare theirs, and other operators follow their inputs.
+//!
+//! An operator runs where its input is, in the lowest possible tier. If its inputs differ, it runs in the highest of
+//! their tiers, at any site: rows never move to a lower tier. Only a sink may be in a lower tier than its input, if its
+//! table declares that. Both phases of an aggregate have the same constraint, so this is computed per graph node.
+
+use crate::lower::graph::{Graph, Node, NodeId};
+use ef_proto::place::{Constraint, Selector, Tier};
+use ef_proto::plan::OperatorKind;
+use std::collections::BTreeMap;
+
+/// The constraint of each node, in order. `declared` holds the constraints of source and sink tables, and `job` is `SET 'tier'`.
+pub fn constraints(graph: &Graph, declared: &BTreeMap<NodeId, Constraint>, job: Option<Tier>) -> Vec<Constraint> {
+    let mut found: Vec<Constraint> = Vec::with_capacity(graph.nodes.len());
+    for (index, node) in graph.nodes.iter().enumerate() {
+        let table = declared.get(&NodeId(index)).filter(|table| !table.is_any());
+        let constraint = match (&node.kind, table) {
+            (_, Some(table)) => Constraint { tier: table.tier.or(job), selector: table.selector.clone() },
+            (OperatorKind::Source(_), None) => anywhere(job),
+            (OperatorKind::Sink(_), None) => {
+                let fed = meeting(node, &found, job);
+                if job > fed.tier { anywhere(job) } else { fed }
+            }
+            (_, None) => meeting(node, &found, job),
+        };
+        found.push(constraint);
+    }
+    found
+}
+
+/// The constraint that a node's inputs share, or else any site of their highest tier.
+fn meeting(node: &Node, found: &[Constraint], job: Option<Tier>) -> Constraint {
+    let mut inputs = node.inputs.iter().flatten().map(|port| &found[port.node.0]);
+    let Some(first) = inputs.next() else { return anywhere(job) };
+    let (mut agree, mut highest) = (true, first.tier);
+    for input in inputs {
+        agree &= input == first;
+        highest = highest.max(input.tier);
+    }
+    if agree { first.clone() } else { anywhere(highest.max(job)) }
+}
+
+/// A constraint that allows any site of the tier.
+fn anywhere(tier: Option<Tier>) -> Constraint {
+    Constraint { tier, selector: Selector::default() }
+}

@@ -1,0 +1,40 @@
+//! The options of a bridge, from the tables at its ends.
+
+use super::bridge::Crossing;
+use crate::logical::catalog::Catalog;
+use crate::lower::graph::{Graph, Port};
+use ef_proto::connector::{Options, Uplink};
+use ef_proto::plan::OperatorKind;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The options of each bridge. `crossings`: the bridges with the tables that their rows reach.
+pub fn uplinks(
+    graph: &Graph,
+    catalog: &Catalog,
+    crossings: &BTreeMap<Crossing, BTreeSet<&str>>,
+) -> BTreeMap<Crossing, Uplink> {
+    let declared = |table: &str| {
+        let options = catalog.tables.get(table).map(|table| table.options.clone()).unwrap_or_default();
+        // The options were already validated when the table's source or sink was lowered.
+        Uplink::parse(&mut Options::new(table, options)).unwrap_or_default()
+    };
+    let uplink = |((port, tier), into): (&Crossing, &BTreeSet<&str>)| {
+        let from = sources(graph, *port).into_iter().map(declared).reduce(Uplink::with).unwrap_or_default();
+        let urgent = from.urgent || into.iter().any(|table| declared(table).urgent);
+        ((*port, *tier), Uplink { urgent, ..from })
+    };
+    crossings.iter().map(uplink).collect()
+}
+
+/// The source tables upstream of a port.
+fn sources(graph: &Graph, port: Port) -> BTreeSet<&str> {
+    let (mut tables, mut from) = (BTreeSet::new(), vec![port]);
+    while let Some(port) = from.pop() {
+        let node = &graph.nodes[port.node.0];
+        if let OperatorKind::Source(source) = &node.kind {
+            tables.insert(source.table.as_str());
+        }
+        from.extend(node.inputs.iter().flatten());
+    }
+    tables
+}

@@ -1,0 +1,461 @@
+//! Lowers GROUP BY and SELECT DISTINCT. Grouping by both window bounds gives an append-only window aggregate; anything
+//! else gives a changelog.
+
+use super::expr::{self, is_non_null_literal, to_type};
+use super::rel::{Assign, Rel};
+use super::roles::{Role, Windowing};
+use super::{Lowering, fields, takes_no_changelog};
+use crate::functions::figure::figure_of;
+use crate::logical::nodes::WINDOW_COLUMNS;
+use crate::logical::udf;
+use crate::lower::graph::Graph;
+use crate::lower::graph::columns::{below, column_of};
+use crate::text::diagnose::span_of;
+use crate::text::error::{PlannerError, Span};
+use datafusion_common::DFSchema;
+use datafusion_expr::expr::AggregateFunctionParams;
+use datafusion_expr::{Aggregate as DfAggregate, Expr as DfExpr};
+use ef_proto::expr::{Expr, ExprKind};
+use ef_proto::function::Builtin;
+use ef_proto::function::marks::ONCE;
+use ef_proto::function::module::{REMOVE, shown};
+use ef_proto::plan::{
+    Aggregate, AggregateFunction, GroupAggregate, OperatorKind, Phase, Time, Window, WindowAggregate, bound_types,
+};
+use ef_proto::schema::{DataType, Field, Schema};
+use std::collections::BTreeSet;
+
+/// A call of an aggregate function. Its argument and filter are expressions over the input's base.
+pub struct Call {
+    pub function: AggregateFunction,
+    /// See [`Aggregate::own`].
+    pub own: Option<String>,
+    pub arg: Option<Expr>,
+    pub filter: Option<Expr>,
+    pub distinct: bool,
+    pub out: Field,
+}
+
+impl Lowering<'_> {
+    pub fn aggregate(&mut self, aggregate: &DfAggregate) -> Result<Rel, PlannerError> {
+        let mut rel = self.plan(&aggregate.input)?;
+        let schema = aggregate.input.schema();
+        let out = fields(&aggregate.schema);
+        if let Some(set) = aggregate.group_expr.iter().find(|expr| matches!(expr, DfExpr::GroupingSet(_))) {
+            return Err(PlannerError::new("GROUPING SETS, CUBE and ROLLUP are not supported", span_of(set))
+                .hint("accepted: GROUP BY with columns and expressions"));
+        }
+        // Time-series aggregates need the pending window assignment, which materializing costly columns would turn into
+        // an operator.
+        let has_figures = aggregate.aggr_expr.iter().any(|call| figure_of(call).is_some());
+        match has_figures {
+            true => rel.plain(&mut self.graph)?,
+            false => self.settle(&mut rel, aggregate, schema)?,
+        }
+        let mut keys = Vec::with_capacity(aggregate.group_expr.len());
+        for (key, name) in aggregate.group_expr.iter().zip(&out) {
+            keys.push((rel.over_base(expr::lower(key, schema)?), name.clone()));
+        }
+        if has_figures {
+            return self.figures(rel, keys, aggregate);
+        }
+        let mut calls = Vec::with_capacity(aggregate.aggr_expr.len());
+        for (call, name) in aggregate.aggr_expr.iter().zip(&out[keys.len()..]) {
+            calls.push(call_of(call, name, &rel, schema)?);
+        }
+        let place = aggregate.group_expr.iter().map(span_of).find(Span::is_known);
+        self.grouped(rel, keys, calls).map_err(|error| error.or_at(place.unwrap_or(Span::UNKNOWN)))
+    }
+
+    /// Materializes costly columns that several keys or arguments use, because these are inlined and would compute them
+    /// repeatedly.
+    fn settle(&mut self, rel: &mut Rel, aggregate: &DfAggregate, schema: &DFSchema) -> Result<(), PlannerError> {
+        let mut uses = vec![0; rel.columns.len()];
+        for expr in aggregate.group_expr.iter().chain(&aggregate.aggr_expr) {
+            for (column, count) in expr.column_refs_counts() {
+                if let Some(index) = schema.maybe_index_of_column(column) {
+                    uses[index] += count;
+                }
+            }
+        }
+        if uses.iter().zip(&rel.columns).any(|(uses, column)| *uses > 1 && !expr::is_cheap(column)) {
+            rel.make_costly(&mut self.graph)?;
+        }
+        Ok(())
+    }
+
+    /// Adds an aggregate. `keys` are expressions over the base of `rel`. The output has the keys, then the calls.
+    pub fn grouped(&mut self, rel: Rel, keys: Vec<(Expr, Field)>, calls: Vec<Call>) -> Result<Rel, PlannerError> {
+        let role = |role: Role| keys.iter().any(|(key, _)| rel.role_of(key) == role);
+        match (&rel.windowing, role(Role::Start) && role(Role::End)) {
+            (Some(windowing), true) => {
+                let windowing = windowing.clone();
+                self.window_aggregate(rel, windowing, keys, calls)
+            }
+            _ => self.group_aggregate(rel, keys, calls),
+        }
+    }
+
+    fn window_aggregate(
+        &mut self,
+        mut rel: Rel,
+        windowing: Windowing,
+        keys: Vec<(Expr, Field)>,
+        calls: Vec<Call>,
+    ) -> Result<Rel, PlannerError> {
+        if rel.changelog {
+            return Err(takes_no_changelog("a window aggregate", Span::UNKNOWN));
+        }
+        // Separate the window columns among the keys from the plain keys, which keep their order in the output.
+        let window_role = |rel: &Rel, key: &Expr| {
+            Some(rel.role_of(key)).filter(|role| matches!(role, Role::Start | Role::End | Role::WindowTime))
+        };
+        let roles: Vec<Option<Role>> = keys.iter().map(|(key, _)| window_role(&rel, key)).collect();
+        let plain: Vec<(Expr, Field)> =
+            keys.iter().zip(&roles).filter(|(_, role)| role.is_none()).map(|(key, _)| key.clone()).collect();
+        let mut plain = distinct_keys(plain);
+        let start = rel.with_role(Role::Start).expect("a key has this role");
+        let end = rel.with_role(Role::End).expect("a key has this role");
+        let zone = windowing.zone.clone();
+        let ltz = zone.is_some() || matches!(rel.base.fields[start].ty, DataType::TimestampLtz(_));
+
+        let delivered = rel.delivered();
+        let untouched = |expr: &Expr| below(expr, delivered);
+        let over_input = plain.keys.iter().all(|(key, _)| untouched(key))
+            && calls.iter().flat_map(|call| call.arg.iter().chain(&call.filter)).all(untouched)
+            && rel.filter.iter().all(untouched);
+        let takes_over = rel.assign.clone().filter(|assign| over_input && fits_session(assign, &plain.keys));
+        let mut inputs: Vec<(Expr, Field)> = plain.keys.clone();
+        let column = |rel: &Rel, index: usize| (rel.base.column(index), rel.base.fields[index].clone());
+        // The input expressions to materialize are the keys, then the window's columns, then the arguments.
+        let first_window = inputs.len();
+        let mut calls = calls;
+        if let Some(assign) = &takes_over {
+            if let Time::Event { column: time } = assign.time {
+                inputs.push(column(&rel, time));
+            }
+        } else {
+            if rel.assign.is_some() {
+                // Materializing the window assignment renumbers the base, so carry keys, arguments and filters through
+                // it as output columns.
+                calls = rel.rebase(&mut plain.keys, calls, [start, end], &mut self.graph)?;
+                inputs.clone_from(&plain.keys);
+            }
+            let start = rel.with_role(Role::Start).expect("the assignment made it");
+            let end = rel.with_role(Role::End).expect("the assignment made it");
+            inputs.extend([column(&rel, start), column(&rel, end)]);
+        }
+        let first_call = inputs.len();
+        push_calls(&mut inputs, &calls);
+        let carried = rel.carry.is_some();
+        let made = rel.make_columns(&inputs, &mut self.graph)?;
+        let (window, time) = match takes_over {
+            Some(assign) => {
+                let time = match assign.time {
+                    Time::Event { .. } => Time::Event { column: made.at[first_window] },
+                    Time::Processing => Time::Processing,
+                };
+                (assign.window, time)
+            }
+            None => {
+                let (start, end) = (made.at[first_window], made.at[first_window + 1]);
+                let time = if windowing.processing { Time::Processing } else { Time::Event { column: end } };
+                (Window::Attached { start, end }, time)
+            }
+        };
+        let key_columns: Vec<usize> = made.at[..plain.keys.len()].to_vec();
+        let aggregates = aggregates(&calls, &made.at[first_call..]);
+        let mut schema: Vec<Field> = plain.keys.iter().map(|(key, name)| named(name, key)).collect();
+        schema.extend(calls.iter().map(|call| call.out.clone()));
+        let types = bound_types(ltz, zone.is_some());
+        schema.extend(WINDOW_COLUMNS.iter().zip(types).map(|(name, ty)| Field::new(*name, ty, false)));
+        let schema = Schema::new(schema);
+        let kind = OperatorKind::WindowAggregate(WindowAggregate {
+            window,
+            time,
+            ltz,
+            zone,
+            keys: key_columns,
+            aggregates,
+            phase: Phase::Single,
+            late_output: carried,
+        });
+        let port = self.graph.add(kind, vec![made.ports], schema.clone(), false);
+        if let Some(carry) = made.carry {
+            self.sides.late(port.node, carry, made.schema);
+        }
+        let first = schema.len() - 3;
+        let mut out = Rel::of(vec![port], schema, false);
+        out.roles[first..].copy_from_slice(&[Role::Start, Role::End, Role::WindowTime]);
+        out.windowing = Some(windowing);
+        let mut next_plain = plain.position.iter();
+        let mut columns: Vec<usize> = Vec::with_capacity(keys.len() + calls.len());
+        for role in &roles {
+            columns.push(match role {
+                Some(Role::Start) => first,
+                Some(Role::End) => first + 1,
+                Some(_) => first + 2,
+                None => *next_plain.next().expect("one position a plain key"),
+            });
+        }
+        columns.extend((0..calls.len()).map(|i| plain.keys.len() + i));
+        out.columns = columns.into_iter().map(|i| out.base.column(i)).collect();
+        out.names = keys.into_iter().map(|(_, name)| name).chain(calls.into_iter().map(|call| call.out)).collect();
+        Ok(out)
+    }
+
+    fn group_aggregate(
+        &mut self,
+        mut rel: Rel,
+        keys: Vec<(Expr, Field)>,
+        mut calls: Vec<Call>,
+    ) -> Result<Rel, PlannerError> {
+        let mut plain = distinct_keys(keys.clone());
+        if rel.assign.is_some() {
+            calls = rel.rebase(&mut plain.keys, calls, [], &mut self.graph)?;
+        }
+        let retracting = rel.changelog;
+        // Only windows have late rows, so drop the columns that were carried for the late-row output.
+        rel.carry = None;
+        let mut inputs = plain.keys.clone();
+        push_calls(&mut inputs, &calls);
+        let ttl_ms = self.ttl_ms(&rel);
+        let made = rel.make_columns(&inputs, &mut self.graph)?;
+        let mut schema: Vec<Field> = plain.keys.iter().map(|(key, name)| named(name, key)).collect();
+        schema.extend(calls.iter().map(|call| call.out.clone()));
+        let schema = Schema::new(schema);
+        let kind = OperatorKind::GroupAggregate(GroupAggregate {
+            keys: made.at[..plain.keys.len()].to_vec(),
+            aggregates: aggregates(&calls, &made.at[plain.keys.len()..]),
+            retracting,
+            ttl_ms,
+        });
+        let port = self.graph.add(kind, vec![made.ports], schema.clone(), true);
+        let mut out = Rel::of(vec![port], schema, true);
+        let columns = plain.position.iter().copied().chain((0..calls.len()).map(|i| plain.keys.len() + i));
+        out.columns = columns.map(|i| out.base.column(i)).collect();
+        out.names = keys.into_iter().map(|(_, name)| name).chain(calls.into_iter().map(|call| call.out)).collect();
+        Ok(out)
+    }
+}
+
+impl Rel {
+    /// Materializes the pending window assignment, and rewrites the keys and the calls' arguments and filters over the
+    /// new base. The base columns in `keep` are preserved too.
+    fn rebase<const N: usize>(
+        &mut self,
+        keys: &mut [(Expr, Field)],
+        mut calls: Vec<Call>,
+        keep: [usize; N],
+        graph: &mut Graph,
+    ) -> Result<Vec<Call>, PlannerError> {
+        let mut slots: Vec<&mut Expr> = keys.iter_mut().map(|(key, _)| key).collect();
+        for call in &mut calls {
+            slots.extend(call.arg.as_mut());
+            slots.extend(call.filter.as_mut());
+        }
+        let mut columns: Vec<Expr> = slots.iter().map(|slot| (**slot).clone()).collect();
+        columns.extend(keep.map(|index| self.base.column(index)));
+        self.names = columns
+            .iter()
+            .enumerate()
+            .map(|(i, column)| match column.kind {
+                ExprKind::Column(index) => self.base.fields[index].clone(),
+                _ => Field::new(format!("expr{i}"), column.ty.clone(), true),
+            })
+            .collect();
+        self.columns = columns;
+        self.make(graph)?;
+        for (slot, column) in slots.into_iter().zip(&self.columns) {
+            *slot = column.clone();
+        }
+        Ok(calls)
+    }
+}
+
+/// The distinct keys, and the position of each given key among them.
+struct Keys {
+    keys: Vec<(Expr, Field)>,
+    position: Vec<usize>,
+}
+
+fn distinct_keys(given: Vec<(Expr, Field)>) -> Keys {
+    let mut keys: Vec<(Expr, Field)> = Vec::with_capacity(given.len());
+    let mut position = Vec::with_capacity(given.len());
+    for key in given {
+        let found = keys.iter().position(|(expr, _)| *expr == key.0);
+        position.push(found.unwrap_or_else(|| {
+            keys.push(key);
+            keys.len() - 1
+        }));
+    }
+    Keys { keys, position }
+}
+
+fn named(name: &Field, expr: &Expr) -> Field {
+    Field::new(&name.name, expr.ty.clone(), name.nullable)
+}
+
+fn push_calls(inputs: &mut Vec<(Expr, Field)>, calls: &[Call]) {
+    for call in calls {
+        if let Some(arg) = &call.arg {
+            inputs.push((arg.clone(), Field::new(format!("arg of {}", call.out.name), arg.ty.clone(), true)));
+        }
+        if let Some(filter) = &call.filter {
+            let name = format!("filter of {}", call.out.name);
+            inputs.push((filter.clone(), Field::new(name, DataType::Boolean, true)));
+        }
+    }
+}
+
+/// Builds the plan's aggregates. `at` holds the positions of arguments and filters in the order of [`push_calls`].
+fn aggregates(calls: &[Call], at: &[usize]) -> Vec<Aggregate> {
+    let mut at = at.iter().copied();
+    let one = |call: &Call| Aggregate {
+        function: call.function,
+        own: call.own.clone(),
+        arg: call.arg.as_ref().and_then(|_| at.next()),
+        arg_ty: call.arg.as_ref().map_or(DataType::Null, |arg| arg.ty.clone()),
+        filter: call.filter.as_ref().and_then(|_| at.next()),
+        distinct: call.distinct,
+        ty: call.out.ty.clone(),
+    };
+    calls.iter().map(one).collect()
+}
+
+/// Whether the grouping keys fit the window: session windows must be grouped by exactly their PARTITION BY keys.
+pub fn fits_session(assign: &Assign, keys: &[(Expr, Field)]) -> bool {
+    let grouped: Option<BTreeSet<usize>> = keys.iter().map(|(key, _)| column_of(key)).collect();
+    !matches!(assign.window, Window::Session { .. }) || grouped == Some(assign.partition_by.iter().copied().collect())
+}
+
+pub fn call_of(call: &DfExpr, name: &Field, rel: &Rel, schema: &DFSchema) -> Result<Call, PlannerError> {
+    let (call, span) = match call {
+        DfExpr::Alias(alias) => (alias.expr.as_ref(), span_of(call)),
+        other => (other, span_of(call)),
+    };
+    let DfExpr::AggregateFunction(call) = call else {
+        return Err(PlannerError::new(format!("`{call}` is not an aggregate function"), span));
+    };
+    let fail = |message: String| PlannerError::new(message, span);
+    let params = &call.params;
+    if let Some(own) = udf::of_aggregate(&call.func) {
+        return own_call(own, params, name, rel, schema, span);
+    }
+    let name_in_sql = call.func.name().to_uppercase();
+    let Some(function) = AggregateFunction::by_sql(&name_in_sql) else {
+        let known: Vec<&str> =
+            AggregateFunction::ALL.iter().filter_map(|function| function.sql_names().first()).copied().collect();
+        return Err(fail(format!("aggregate function {name_in_sql} is not supported"))
+            .hint(format!("accepted: {}, LISTAGG, PERCENTILE, JSON_ARRAYAGG, JSON_OBJECTAGG", known.join(", "))));
+    };
+    let sql = function.sql();
+    if !params.order_by.is_empty() {
+        return Err(fail(format!("ORDER BY inside {sql} is not supported")).hint("values come in order of arrival"));
+    }
+    if params.distinct && matches!(function, AggregateFunction::FirstValue | AggregateFunction::LastValue) {
+        return Err(fail(format!("{sql}(DISTINCT …) is not supported")).hint(format!("accepted: {sql}(column)")));
+    }
+    let arg = match params.args.as_slice() {
+        [arg] if function == AggregateFunction::Count && !params.distinct && is_non_null_literal(arg) => None,
+        [] if function == AggregateFunction::Count => None,
+        [arg] => Some(rel.over_base(expr::lower(arg, schema)?)),
+        args => {
+            return Err(fail(format!("{sql} of {} columns is not supported", args.len())).hint("accepted: one column"));
+        }
+    };
+    if let Some(arg) = &arg
+        && (params.distinct || function != AggregateFunction::Count)
+        && (function == AggregateFunction::Collect && arg.ty.is_nested()
+            || matches!(arg.ty, DataType::Null | DataType::Interval))
+    {
+        let distinct = if params.distinct { "DISTINCT " } else { "" };
+        return Err(fail(format!("{sql} takes one value of each row, found ({distinct}{})", arg.ty))
+            .hint("accepted: a number, string, boolean, date or time"));
+    }
+    let ty = name.ty.clone();
+    let arg = arg.map(|arg| match function.result(&arg.ty) {
+        _ if function == AggregateFunction::Avg => exact(arg),
+        Ok(made) if made == arg.ty => to_type(arg, &ty),
+        Ok(DataType::Float64) => to_type(arg, &DataType::Float64),
+        _ => arg,
+    });
+    let filter = params.filter.as_deref().map(|filter| condition(filter, rel, schema)).transpose()?;
+    let distinct = params.distinct && !function.is(ONCE);
+    let text = match (&arg, params.args.first()) {
+        (None, _) | (_, None) => "*".to_string(),
+        (_, Some(DfExpr::Column(column))) => column.name.clone(),
+        (_, Some(arg)) => arg.schema_name().to_string(),
+    };
+    let (distinct_text, filtered) =
+        (if params.distinct { "DISTINCT " } else { "" }, if filter.is_some() { " FILTER" } else { "" });
+    let out = Field { name: format!("{sql}({distinct_text}{text}){filtered}"), ..name.clone() };
+    Ok(Call { function, own: None, arg, filter, distinct, out })
+}
+
+/// Lowers the condition of an aggregate's FILTER clause.
+pub fn condition(filter: &DfExpr, rel: &Rel, schema: &DFSchema) -> Result<Expr, PlannerError> {
+    let lowered = rel.over_base(expr::lower(filter, schema)?);
+    // DataFusion's type coercion casts any value to BOOLEAN, so check the type before that cast.
+    let made = match &lowered.kind {
+        ExprKind::Cast { input, .. } if matches!(filter, DfExpr::Cast(_)) => &input.ty,
+        _ => &lowered.ty,
+    };
+    if !matches!(made, DataType::Boolean | DataType::Null) {
+        let message = format!("FILTER takes a condition, found ({made})");
+        return Err(PlannerError::new(message, span_of(filter)).hint("accepted: FILTER (WHERE x > 1)"));
+    }
+    Ok(to_type(lowered, &DataType::Boolean))
+}
+
+/// The call of a user-defined aggregate. Its arguments are the fields of a row, which exists even if they are NULL.
+fn own_call(
+    own: &udf::Function,
+    params: &AggregateFunctionParams,
+    name: &Field,
+    rel: &Rel,
+    schema: &DFSchema,
+    span: Span,
+) -> Result<Call, PlannerError> {
+    let called = &own.name;
+    let refuse = |what: &str, hint: &str| Err(PlannerError::new(format!("{called}{what}"), span).hint(hint));
+    if params.distinct || !params.order_by.is_empty() {
+        return refuse(
+            " with DISTINCT or ORDER BY is not supported",
+            "accepted: a subquery with SELECT DISTINCT as its input",
+        );
+    }
+    if rel.changelog && !own.retracts {
+        let hint = format!(
+            "accepted: a module that exports `{}{REMOVE}`; or rows that are only inserted",
+            shown(&own.reference)
+        );
+        return refuse(" does not support retraction, and this query updates rows", &hint);
+    }
+    let args = params.args.iter().zip(&own.arguments).map(|(arg, ty)| Ok(to_type(expr::lower(arg, schema)?, ty)));
+    let args = args.collect::<Result<Vec<_>, PlannerError>>()?;
+    let fields = args.iter().enumerate().map(|(i, arg)| Field::new(format!("f{i}"), arg.ty.clone(), true)).collect();
+    let row = Expr::call(Builtin::MakeRow.name(), args, DataType::Row(fields));
+    let arg = if params.args.is_empty() { None } else { Some(rel.over_base(row)) };
+    let filter = params.filter.as_deref().map(|filter| condition(filter, rel, schema)).transpose()?;
+    let texts: Vec<String> = params.args.iter().map(|arg| arg.schema_name().to_string()).collect();
+    let filtered = if filter.is_some() { " FILTER" } else { "" };
+    let out = Field { name: format!("{called}({}){filtered}", texts.join(", ")), ..name.clone() };
+    let (function, own) = (AggregateFunction::Own, Some(own.reference.clone()));
+    Ok(Call { function, own, arg, filter, distinct: false, out })
+}
+
+/// Undoes DataFusion's cast of integers to DOUBLE for AVG, so that the sum is exact.
+fn exact(arg: Expr) -> Expr {
+    match arg.kind {
+        ExprKind::Cast { input, safe: false }
+            if arg.ty == DataType::Float64
+                && matches!(input.ty, DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64) =>
+        {
+            to_type(*input, &DataType::Int64)
+        }
+        _ if matches!(arg.ty, DataType::Int8 | DataType::Int16 | DataType::Int32) => to_type(arg, &DataType::Int64),
+        _ if arg.ty == DataType::Float32 => to_type(arg, &DataType::Float64),
+        _ => arg,
+    }
+}

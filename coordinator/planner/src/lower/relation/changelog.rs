@@ -1,0 +1,79 @@
+//! Lowers `TO_CHANGELOG` and `FROM_CHANGELOG` to one Calc each, which converts `_op` to a column or a column to `_op`.
+
+use super::rel::Rel;
+use super::{Lowering, fields, takes_no_changelog};
+use crate::logical::changelog::{ChangelogNode, Direction};
+use crate::lower::graph::columns::{identity, insertion, text};
+use crate::text::error::PlannerError;
+use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar, UnaryOp};
+use ef_proto::plan::{Calc, OperatorKind};
+use ef_proto::schema::{DataType, Field, RowKind, Schema};
+
+fn code(kind: RowKind) -> Expr {
+    Expr::literal(Scalar::Int(kind as i64), DataType::Int8)
+}
+
+fn equal(left: &Expr, right: Expr) -> Expr {
+    Expr::binary(BinaryOp::Eq, left.clone(), right, DataType::Boolean)
+}
+
+impl Lowering<'_> {
+    pub fn changelog(&mut self, node: &ChangelogNode) -> Result<Rel, PlannerError> {
+        let mut rel = match node.direction {
+            Direction::To => self.plan(&node.input)?,
+            Direction::From => self.rows(&node.input)?,
+        };
+        rel.carry = None;
+        rel.make(&mut self.graph)?;
+        let typed = |exprs: &[Expr]| {
+            let field = |(name, expr): (Field, &Expr)| Field::new(&name.name, expr.ty.clone(), name.nullable);
+            Schema::new(fields(&node.schema).into_iter().zip(exprs).map(field).collect())
+        };
+        match node.direction {
+            Direction::To => {
+                let (word, filter) = if rel.changelog {
+                    let kind = Expr::column(rel.base.len(), DataType::Int8);
+                    let branches = node.words.iter().map(|(of, word)| (equal(&kind, code(*of)), text(word))).collect();
+                    let known = node.words.iter().map(|(of, _)| equal(&kind, code(*of)));
+                    let any = known.reduce(|a, b| Expr::binary(BinaryOp::Or, a, b, DataType::Boolean));
+                    let word = Expr::case(branches, None, DataType::String);
+                    (word, any.filter(|_| node.words.len() < RowKind::ALL.len()))
+                } else {
+                    let word = node.words.iter().find(|(of, _)| *of == RowKind::Insert).map(|(_, word)| text(word));
+                    let none = Expr::literal(Scalar::Boolean(false), DataType::Boolean);
+                    (word.clone().unwrap_or_else(|| text("")), Some(none).filter(|_| word.is_none()))
+                };
+                let project: Vec<Expr> = std::iter::once(word).chain(identity(&rel.base)).collect();
+                let schema = typed(&project);
+                let kind = OperatorKind::Calc(Calc { filter, project });
+                let port = self.graph.add(kind, vec![rel.ports], schema.clone(), false);
+                Ok(Rel::of(vec![port], schema, false))
+            }
+            Direction::From => {
+                if rel.changelog {
+                    return Err(takes_no_changelog("FROM_CHANGELOG", node.span));
+                }
+                let at = node.input.schema().fields().iter().position(|field| *field.name() == node.column);
+                let at = at.ok_or_else(|| PlannerError::new("FROM_CHANGELOG lacks its column", node.span))?;
+                let mut project = identity(&rel.base);
+                let word = project.remove(at);
+                project.push(kind_of(&word, &node.words));
+                let schema = typed(&project);
+                let kind = OperatorKind::Calc(Calc { filter: None, project });
+                let port = self.graph.add(kind, vec![rel.ports], schema.clone(), true);
+                Ok(Rel::of(vec![port], schema, true))
+            }
+        }
+    }
+}
+
+/// Maps a column's value to `_op`. An unknown value fails the job through a cast that always fails and whose error
+/// shows the value.
+fn kind_of(word: &Expr, words: &[(RowKind, String)]) -> Expr {
+    let branches = words.iter().map(|(kind, known)| (equal(word, text(known)), code(*kind))).collect();
+    let is_null = Expr::unary(UnaryOp::IsNull, word.clone(), DataType::Boolean);
+    let shown = Expr::case(vec![(is_null, text("NULL"))], Some(word.clone()), DataType::String);
+    let unknown = Expr::binary(BinaryOp::Concat, text("unknown operation "), shown, DataType::String);
+    let fails = Expr { kind: ExprKind::Cast { input: Box::new(unknown), safe: false }, ty: insertion().ty };
+    Expr::case(branches, Some(fails), insertion().ty)
+}

@@ -1,0 +1,95 @@
+//! Fractional-second precisions that [`DataType`] cannot express: TIMESTAMP(0), which is formatted without a fraction,
+//! TIMESTAMP(2), and TIME(3), which has a fraction.
+
+use super::scope::{Lowered, Lowering};
+use crate::contract::edition::{Edition, since};
+use crate::logical::catalog::WHOLE_SECONDS;
+use crate::logical::opaque::{self, Form, Opaque};
+use crate::lower::graph::columns::text;
+use crate::text::error::Span;
+use datafusion_expr::{Expr as DfExpr, ExprSchemable, Operator};
+use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar};
+use ef_proto::function::Builtin;
+use ef_proto::schema::{DataType, Unit};
+
+/// Truncates a formatted timestamp to `digits` fractional digits. With 0, `2026-03-14 06:59:00.000` becomes `2026-03-14
+/// 06:59:00`.
+pub fn shown(text: Expr, digits: u8) -> Expr {
+    let number = |n: i64| Expr::literal(Scalar::Int(n), DataType::Int32);
+    let length = if digits == 0 { 19 } else { 20 + i64::from(digits) };
+    Expr::call(Builtin::Substring.name(), vec![text, number(1), number(length)], DataType::String)
+}
+
+/// Truncates a time to whole seconds.
+pub fn whole_second(time: Expr) -> Expr {
+    cut(time, "SECOND")
+}
+
+fn cut(time: Expr, unit: &str) -> Expr {
+    let ty = time.ty.clone();
+    Expr::call(Builtin::FloorTime.name(), vec![text(unit), time], ty)
+}
+
+impl Lowering<'_> {
+    /// The number of fractional digits, if it differs from that of the expression's [`DataType`].
+    pub fn digits(&self, expr: &DfExpr) -> Option<u8> {
+        let (was, is) = (self.declared_digits(expr), self.typed_digits(expr));
+        if was == is || since(Edition::Second) { is } else { was }
+    }
+
+    /// `Some(0)` if the expression is marked as a TIMESTAMP(0) column.
+    fn declared_digits(&self, expr: &DfExpr) -> Option<u8> {
+        let (_, field) = expr.to_field(self.schema).ok()?;
+        (field.metadata().contains_key(WHOLE_SECONDS) && field.data_type().is_temporal()).then_some(0)
+    }
+
+    fn typed_digits(&self, expr: &DfExpr) -> Option<u8> {
+        // The highest precision of the operands, if all of them have one.
+        let all = |places: Vec<&DfExpr>| {
+            let is_null = |place: &DfExpr| matches!(place, DfExpr::Literal(value, _) if value.is_null());
+            let typed = places.into_iter().filter(|place| !is_null(place));
+            let digits: Option<Vec<u8>> = typed.map(|place| self.typed_digits(place)).collect();
+            digits.map(|digits| digits.into_iter().max().unwrap_or(0))
+        };
+        match expr {
+            DfExpr::Alias(alias) => self.typed_digits(&alias.expr),
+            DfExpr::Column(_) => self.declared_digits(expr),
+            DfExpr::BinaryExpr(moved) if matches!(moved.op, Operator::Plus | Operator::Minus) => {
+                self.typed_digits(&moved.left).or_else(|| self.typed_digits(&moved.right))
+            }
+            DfExpr::Case(case) => {
+                let then = case.when_then_expr.iter().map(|(_, then)| then.as_ref());
+                all(then.chain(case.else_expr.as_deref()).collect())
+            }
+            DfExpr::ScalarFunction(call) => match (opaque::of(&call.func), Builtin::by_name(call.func.name())) {
+                (Some(Opaque { form: Form::CastDigits { digits, .. }, .. }), _) => Some(*digits),
+                (Some(Opaque { form: Form::NullIf, .. }), _) => self.typed_digits(&call.args[0]),
+                (_, Some(Builtin::FloorTime | Builtin::CeilTime)) => self.typed_digits(&call.args[1]),
+                (_, Some(Builtin::Greatest | Builtin::Least)) => all(call.args.iter().collect()),
+                _ if call.func.name() == "coalesce" => all(call.args.iter().collect()),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
+    /// CAST to TIME(3). A cast to TIME cuts the fraction off, as TIME(0) in Flink; so the fraction is added again.
+    pub fn time_with_fraction(&self, input: &DfExpr, digits: u8, safe: bool, at: Span) -> Lowered {
+        let mut moment = self.expr(input)?;
+        if moment.ty == DataType::String {
+            moment = Expr::binary(BinaryOp::Concat, text("1970-01-01 "), moment, DataType::String);
+            let ty = DataType::Timestamp(Unit::Milli);
+            moment = Expr { kind: ExprKind::Cast { input: Box::new(moment), safe }, ty };
+        }
+        if !moment.ty.is_timestamp() {
+            return self.cast(input, DataType::Time, safe, at);
+        }
+        if digits < 3 {
+            moment = cut(moment, &format!("SECOND({digits})"));
+        }
+        let second = whole_second(moment.clone());
+        let fraction = Expr::binary(BinaryOp::Sub, moment.clone(), second, DataType::Interval);
+        let time = Expr { kind: ExprKind::Cast { input: Box::new(moment), safe }, ty: DataType::Time };
+        Ok(Expr::binary(BinaryOp::Add, time, fraction, DataType::Time))
+    }
+}

@@ -1,0 +1,213 @@
+//! Lowers a GROUP BY with time-series aggregates: the operator [`Figures`] computes their partial values, a regular
+//! aggregate downstream sums these, and a projection computes each result from its sums.
+
+use super::aggregate::{Call, call_of, condition, fits_session};
+use super::expr::{self, to_type};
+use super::rel::{Assign, Rel};
+use super::roles::Role;
+use super::{Lowering, fields, takes_no_changelog};
+use crate::functions::figure::figure_of;
+use crate::lower::graph::columns::{below, column_of};
+use crate::text::diagnose::span_of;
+use crate::text::error::{PlannerError, Span};
+use datafusion_common::DFSchema;
+use datafusion_expr::Aggregate as DfAggregate;
+use datafusion_expr::expr::AggregateFunctionParams;
+use ef_proto::expr::{BinaryOp, Expr, Scalar};
+use ef_proto::plan::{AggregateFunction, Figure, Figures, Measure, OperatorKind, Part, Time};
+use ef_proto::schema::{DataType, Field, Schema};
+
+/// A time-series aggregate call, with its value and time as expressions over the base.
+struct Wanted {
+    figure: Figure,
+    value: Expr,
+    time: Expr,
+    span: Span,
+}
+
+impl Lowering<'_> {
+    /// Lowers the aggregate. `keys` are expressions over the base of `rel`. The output has the keys, then the calls.
+    pub fn figures(&mut self, rel: Rel, keys: Vec<(Expr, Field)>, group: &DfAggregate) -> Result<Rel, PlannerError> {
+        let (schema, out, first) = (group.input.schema(), fields(&group.schema), keys.len());
+        let (mut wanted, mut calls) = (Vec::new(), Vec::new());
+        for (call, name) in group.aggr_expr.iter().zip(&out[first..]) {
+            match figure_of(call) {
+                Some((figure, params)) => wanted.push(wanted_of(figure, params, &rel, schema)?),
+                None => calls.push(call_of(call, name, &rel, schema)?),
+            }
+        }
+        check(&rel, &keys, &calls, &wanted)?;
+        let mut next_sum = first + calls.len();
+        let (parts, keys, calls) = self.parts(rel, keys, calls, &wanted)?;
+        let mut sums = self.grouped(parts, keys, calls)?;
+        let column = |at: usize| Expr::column(at, sums.columns[at].ty.clone());
+        let (mut results, mut next_call): (Vec<Expr>, _) = ((0..first).map(column).collect(), first);
+        for call in &group.aggr_expr {
+            let (next, count) = match figure_of(call) {
+                Some((figure, _)) => (&mut next_sum, figure.measure.parts().len()),
+                None => (&mut next_call, 1),
+            };
+            results.push(result((*next..*next + count).map(column).collect()));
+            *next += count;
+        }
+        sums.project(results, out, &mut self.graph)?;
+        Ok(sums)
+    }
+
+    /// Adds the operator that computes the partial values. Returns its output, and the keys and calls rewritten over
+    /// that output; the calls are followed by the sums of all partial values.
+    fn parts(
+        &mut self,
+        rel: Rel,
+        mut keys: Vec<(Expr, Field)>,
+        mut calls: Vec<Call>,
+        wanted: &[Wanted],
+    ) -> Result<(Rel, Vec<(Expr, Field)>, Vec<Call>), PlannerError> {
+        let (delivered, assign, windowing) = (rel.delivered(), rel.assign.clone(), rel.windowing.clone());
+        let (bounds, hinted_ms, ttl_ms) = (rel.base.fields[delivered..].to_vec(), rel.ttl_ms, self.ttl_ms(&rel));
+        let mut inputs: Vec<(Expr, Field)> = keys.iter().filter(|(key, _)| below(key, delivered)).cloned().collect();
+        let count = inputs.len();
+        let named = |expr: &Expr, name: &str| (expr.clone(), Field::new(name, expr.ty.clone(), true));
+        inputs.push(named(&wanted[0].time, "time"));
+        inputs.extend(wanted.iter().map(|wanted| named(&wanted.value, "value")));
+        inputs.extend(
+            calls.iter().flat_map(|call| call.arg.iter().chain(&call.filter)).map(|arg| named(arg, "argument")),
+        );
+        let made = rel.make_columns(&inputs, &mut self.graph)?;
+        let (mut key_columns, time) = (made.at[..count].to_vec(), made.at[count]);
+        key_columns.sort_unstable();
+        key_columns.dedup();
+        let figures = wanted.iter().zip(&made.at[count + 1..]);
+        let figures = figures.map(|(wanted, value)| Figure { value: *value, ..wanted.figure.clone() }).collect();
+        let window = assign.as_ref().map(|assign| assign.window.clone());
+        let has_slices = window.as_ref().is_some_and(|window| window.grid().is_some());
+        let passes = !has_slices || !calls.is_empty() || made.carry.is_some();
+        let zone = assign.as_ref().and_then(|assign| assign.zone.clone());
+
+        let mut columns: Vec<Field> =
+            made.schema.fields.iter().map(|field| Field { nullable: true, ..field.clone() }).collect();
+        let is_row = Expr::column(columns.len(), DataType::Boolean);
+        columns.push(Field::new("is_row", DataType::Boolean, true));
+        let moved = |expr: &Expr| {
+            let at = inputs.iter().position(|(input, _)| input == expr).expect("it is among the inputs");
+            Expr::column(made.at[at], expr.ty.clone())
+        };
+        for call in &mut calls {
+            call.arg = call.arg.as_ref().map(moved);
+            call.filter = Some(call.filter.as_ref().map_or(is_row.clone(), |filter| is_row.clone().and(moved(filter))));
+        }
+        for (measure, part) in
+            wanted.iter().flat_map(|w| w.figure.measure.parts().iter().map(|part| (w.figure.measure, part)))
+        {
+            let function = match part {
+                // The value matters only if no time has passed in the window, and then one slice has it. Use MAX, which
+                // unlike LAST_VALUE can run in two phases.
+                Part::Value if has_slices => AggregateFunction::Max,
+                Part::Value => AggregateFunction::LastValue,
+                Part::Amount | Part::Time => AggregateFunction::Sum,
+            };
+            let out = Field::new(
+                format!("{}.{}", measure.sql(), format!("{part:?}").to_lowercase()),
+                DataType::Float64,
+                true,
+            );
+            let arg = Some(Expr::column(columns.len(), DataType::Float64));
+            columns.push(out.clone());
+            calls.push(Call { function, own: None, arg, filter: None, distinct: false, out });
+        }
+        let width = columns.len();
+        for (key, _) in &mut keys {
+            *key =
+                if below(key, delivered) { moved(key) } else { key.clone().map_columns(&|at| at + width - delivered) };
+        }
+        let operator = Figures { keys: key_columns.clone(), time, window, zone, figures, passes, ttl_ms };
+        let port =
+            self.graph.add(OperatorKind::Figures(operator), vec![made.ports], Schema::new(columns.clone()), false);
+        let mut parts = Rel::of(vec![port], Schema::new([columns, bounds].concat()), false);
+        (parts.carry, parts.ttl_ms) = (made.carry, hinted_ms);
+        if let Some(assign) = assign {
+            parts.roles[width..].copy_from_slice(&[Role::Start, Role::End, Role::WindowTime]);
+            let time = Time::Event { column: time };
+            parts.assign = Some(Assign { time, partition_by: key_columns, shared: vec![], ..assign });
+            parts.windowing = windowing;
+        }
+        Ok((parts, keys, calls))
+    }
+}
+
+fn wanted_of(
+    figure: Figure,
+    params: &AggregateFunctionParams,
+    rel: &Rel,
+    schema: &DFSchema,
+) -> Result<Wanted, PlannerError> {
+    let (name, span) = (figure.measure.sql(), span_of(&params.args[1]));
+    let value = rel.over_base(expr::lower(&params.args[0], schema)?);
+    let (fits, accepted) = match figure.measure {
+        Measure::InState => (value.ty == DataType::Boolean, "a condition"),
+        Measure::Changes => {
+            (!value.ty.is_nested() && value.ty != DataType::Null, "a number, string, boolean, date or time")
+        }
+        _ => (value.ty.is_numeric(), "a number"),
+    };
+    if !fits {
+        return Err(PlannerError::new(
+            format!("{name} takes {accepted}, found ({})", value.ty),
+            span_of(&params.args[0]),
+        ));
+    }
+    let mut value = match figure.measure {
+        Measure::Changes => value,
+        Measure::InState => to_type(value.cast(DataType::Int32), &DataType::Float64),
+        _ => to_type(value, &DataType::Float64),
+    };
+    if let Some(filter) = params.filter.as_deref() {
+        value = Expr::case(vec![(condition(filter, rel, schema)?, value.clone())], None, value.ty);
+    }
+    Ok(Wanted { figure, value, time: rel.over_base(expr::lower(&params.args[1], schema)?), span })
+}
+
+/// Rejects time-series aggregates whose input cannot be ordered by event time, or cannot be divided among the windows.
+fn check(rel: &Rel, keys: &[(Expr, Field)], calls: &[Call], wanted: &[Wanted]) -> Result<(), PlannerError> {
+    let (name, span) = (wanted[0].figure.measure.sql(), wanted[0].span);
+    if rel.changelog {
+        return Err(takes_no_changelog(name, span));
+    }
+    let groups_by = |role: Role| keys.iter().any(|(key, _)| rel.role_of(key) == role);
+    let is_windowed = groups_by(Role::Start) && groups_by(Role::End);
+    let plain: Vec<(Expr, Field)> = keys.iter().filter(|(key, _)| below(key, rel.delivered())).cloned().collect();
+    let computed = keys.iter().map(|(key, _)| key).filter(|key| column_of(key).is_none());
+    let args = calls.iter().flat_map(|call| call.arg.iter().chain(&call.filter));
+    let mut read = computed.chain(args).chain(wanted.iter().map(|wanted| &wanted.value)).chain(&rel.filter);
+    let fits = match &rel.assign {
+        Some(assign) => is_windowed && fits_session(assign, &plain) && read.all(|expr| below(expr, rel.delivered())),
+        None => !is_windowed,
+    };
+    if !fits {
+        let hint = "accepted: GROUP BY window_start, window_end and keys directly over the window function; of a \
+         SESSION the keys of its PARTITION BY. Joins and conditions belong in the table that the window \
+         function reads";
+        return Err(PlannerError::new(format!("{name} over these windows is not supported"), span).hint(hint));
+    }
+    let is_time = |time: &Expr| match &rel.assign {
+        Some(assign) => column_of(time).is_some_and(|column| assign.time == Time::Event { column }),
+        None => rel.role_of(time).is_time() && *time == wanted[0].time,
+    };
+    match wanted.iter().find(|wanted| !is_time(&wanted.time)) {
+        None => Ok(()),
+        Some(Wanted { figure, span, .. }) => {
+            let message = format!("{}: its second argument is not the event time", figure.measure.sql());
+            Err(PlannerError::new(message, *span)
+                .hint("accepted: the column of the WATERMARK FOR, and of the window's DESCRIPTOR"))
+        }
+    }
+}
+
+/// The value of a call from its sums, in the order of [`Measure::parts`].
+fn result(sums: Vec<Expr>) -> Expr {
+    let [amount, time, value @ ..] = sums.as_slice() else { return sums[0].clone() };
+    let zero = Expr::literal(Scalar::Float(0.0), DataType::Float64);
+    let has_passed = Expr::binary(BinaryOp::Gt, time.clone(), zero, DataType::Boolean);
+    let quotient = Expr::binary(BinaryOp::Div, amount.clone(), time.clone(), DataType::Float64);
+    Expr::case(vec![(has_passed, quotient)], value.first().cloned(), DataType::Float64)
+}

@@ -1,0 +1,166 @@
+//! Lowers joins, with one file per kind: window joins ([`windowed`]), regular and interval joins ([`regular`]),
+//! event-time temporal joins ([`temporal`]), processing-time temporal joins ([`shared`]), and lookup joins
+//! ([`lookup`]).
+
+pub mod interval;
+pub mod lookup;
+pub mod regular;
+pub mod shared;
+pub mod side;
+pub mod temporal;
+pub mod windowed;
+
+use super::Lowering;
+use super::expr::{self, to_type};
+use super::rel::Rel;
+use super::roles::Role;
+use crate::text::error::PlannerError;
+use datafusion_common::JoinType;
+use datafusion_expr::{Join, LogicalPlan};
+use ef_proto::expr::{BinaryOp, Expr, UnaryOp};
+use ef_proto::plan::JoinKind;
+use ef_proto::schema::DataType;
+use side::{Both, Side, span};
+
+/// The two inputs of a regular or window join.
+pub struct Inputs<'a> {
+    join: &'a Join,
+    kind: JoinKind,
+    /// The input plans. They are swapped for a right semi join or right anti join.
+    plans: [&'a LogicalPlan; 2],
+    left: Rel,
+    right: Rel,
+    /// The equi-join keys, as expressions over the output columns of each input.
+    equal: Vec<(Expr, Expr)>,
+}
+
+/// Both join inputs with their columns materialized, and the join keys and condition.
+pub struct Paired {
+    both: Both,
+    keys: Vec<(usize, usize)>,
+    /// Positions of the columns that the caller asked for besides the keys.
+    others: Vec<(usize, usize)>,
+    filter: Option<Expr>,
+}
+
+impl Lowering<'_> {
+    pub fn join(&mut self, join: &Join) -> Result<Rel, PlannerError> {
+        if let Some(right) = lookup::right(&join.right)? {
+            return self.lookup_join(join, right);
+        }
+        let (kind, is_swapped) = kind(join)?;
+        let plans: [&LogicalPlan; 2] = if is_swapped { [&join.right, &join.left] } else { [&join.left, &join.right] };
+        let (mut left, mut right) = (self.plan(plans[0])?, self.plan(plans[1])?);
+        // Materialize costly columns, so that one used by both the join and its output is computed once.
+        self.made_if_costly(&mut left)?;
+        self.made_if_costly(&mut right)?;
+        let mut equal = Vec::with_capacity(join.on.len());
+        for (l, r) in &join.on {
+            let (l, r) = if is_swapped { (r, l) } else { (l, r) };
+            equal.push((expr::lower(l, plans[0].schema())?, expr::lower(r, plans[1].schema())?));
+        }
+        let inputs = Inputs { join, kind, plans, left, right, equal };
+        match inputs.windowing()? {
+            Some(windowing) => self.window_join(inputs, windowing),
+            None => self.regular_join(inputs),
+        }
+    }
+
+    fn made_if_costly(&mut self, rel: &mut Rel) -> Result<(), PlannerError> {
+        if rel.assign.is_some() || rel.columns.iter().any(|column| !expr::is_cheap(column)) {
+            rel.make(&mut self.graph)?;
+        }
+        Ok(())
+    }
+}
+
+/// The join kind, and whether the inputs are swapped.
+fn kind(join: &Join) -> Result<(JoinKind, bool), PlannerError> {
+    Ok(match join.join_type {
+        JoinType::Inner => (JoinKind::Inner, false),
+        JoinType::Left => (JoinKind::Left, false),
+        JoinType::Right => (JoinKind::Right, false),
+        JoinType::Full => (JoinKind::Full, false),
+        JoinType::LeftSemi => (JoinKind::Semi, false),
+        JoinType::LeftAnti => (JoinKind::Anti, false),
+        JoinType::RightSemi => (JoinKind::Semi, true),
+        JoinType::RightAnti => (JoinKind::Anti, true),
+        JoinType::LeftMark | JoinType::RightMark => {
+            return Err(PlannerError::new("EXISTS or IN inside OR is not supported", span(join))
+                .hint("accepted: EXISTS, IN and their negations as a condition of their own in WHERE"));
+        }
+    })
+}
+
+impl Inputs<'_> {
+    /// The equi-join keys, as expressions over the base of each input.
+    fn keys(&self) -> Vec<(Expr, Expr)> {
+        let over_bases = |(l, r): &(Expr, Expr)| (self.left.over_base(l.clone()), self.right.over_base(r.clone()));
+        self.equal.iter().map(over_bases).collect()
+    }
+
+    /// The window role of a key (such as window start or end), if it is the same in both inputs.
+    fn role(&self, (l, r): &(Expr, Expr)) -> Option<Role> {
+        Some(self.left.role_of(l)).filter(|role| *role == self.right.role_of(r))
+    }
+
+    /// Removes the values that NOT IN compares from the keys.
+    fn excluding(&self, keys: &mut Vec<(Expr, Expr)>) -> Result<Option<(Expr, Expr)>, PlannerError> {
+        match (self.join.null_aware, keys.len()) {
+            (false, _) => Ok(None),
+            (true, 1) => Ok(keys.pop()),
+            (true, _) => {
+                let message =
+                    "NOT IN with several columns, or with a subquery that reads the query around it, is not supported";
+                Err(PlannerError::new(message, span(self.join)).hint("accepted: NOT EXISTS"))
+            }
+        }
+    }
+
+    /// Materializes the columns of both inputs. `excluding` holds the values that NOT IN compares, and `others`
+    /// additional base columns.
+    fn paired(
+        self,
+        keys: Vec<(Expr, Expr)>,
+        excluding: Option<(Expr, Expr)>,
+        others: &[(usize, usize)],
+        lowering: &mut Lowering,
+    ) -> Result<Paired, PlannerError> {
+        let Inputs { join, plans, left, right, .. } = self;
+        let mut sides = [Side::of(left), Side::of(right)];
+        let mut push = |pair| side::push_keys(&mut sides, pair);
+        let keys: Vec<(usize, usize)> = keys.into_iter().map(&mut push).collect();
+        let excluding = excluding.map(&mut push);
+        let others: Vec<(usize, usize)> =
+            others.iter().map(|(l, r)| (sides[0].push_column(*l), sides[1].push_column(*r))).collect();
+        let both = Both::make(sides, lowering)?;
+        let place = |pair| both.pair(pair);
+        let mut filter = condition(join, plans, &both)?;
+        // NOT IN: a right row excludes the left row unless the values definitely differ, so a NULL on either side
+        // excludes it too.
+        if let Some((l, r)) = excluding.map(place) {
+            let equal = Expr::binary(BinaryOp::Eq, both.column(l), both.column(both.width() + r), DataType::Boolean);
+            let matches = Expr::unary(UnaryOp::IsNotFalse, equal, DataType::Boolean);
+            filter = filter.into_iter().chain([matches]).reduce(Expr::and);
+        }
+        let [keys, others] = [keys, others].map(|pairs| pairs.into_iter().map(place).collect());
+        Ok(Paired { both, keys, others, filter })
+    }
+}
+
+/// The join's non-equi condition, over the columns of both inputs.
+fn condition(join: &Join, plans: [&LogicalPlan; 2], both: &Both) -> Result<Option<Expr>, PlannerError> {
+    let Some(filter) = &join.filter else { return Ok(None) };
+    let mut joined = plans[0].schema().as_ref().clone();
+    joined.merge(plans[1].schema());
+    // Merging drops columns with duplicate names, which the filter could not distinguish anyway.
+    let filter = to_type(expr::lower(filter, &joined)?, &DataType::Boolean);
+    let columns = joined.iter().map(|(qualifier, field)| {
+        let find = |plan: &LogicalPlan| plan.schema().index_of_column_by_name(qualifier, field.name());
+        both.column(match find(plans[0]) {
+            Some(index) => both.visible[index],
+            None => find(plans[1]).map_or(0, |index| both.visible[both.of_left + index]),
+        })
+    });
+    Ok(Some(filter.substitute(&columns.collect::<Vec<Expr>>())))
+}

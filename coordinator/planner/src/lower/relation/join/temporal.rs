@@ -1,0 +1,152 @@
+//! Lowers event-time temporal joins.
+
+use super::side::{Both, Side, push_keys};
+use crate::logical::catalog::scanned;
+use crate::logical::temporal::{TemporalNode, Versions};
+use crate::lower::graph::columns::column_of;
+use crate::lower::relation::rel::Rel;
+use crate::lower::relation::roles::{Role, Windowing};
+use crate::lower::relation::{Lowering, expr, fields};
+use crate::text::diagnose::datafusion;
+use crate::text::error::PlannerError;
+use datafusion_common::tree_node::TreeNodeRecursion;
+use datafusion_expr::{Expr as DfExpr, LogicalPlan};
+use ef_proto::expr::Expr;
+use ef_proto::plan::{JoinKind, OperatorKind, TemporalJoin};
+use ef_proto::schema::DataType;
+
+impl Lowering<'_> {
+    pub fn temporal_join(&mut self, node: &TemporalNode) -> Result<Rel, PlannerError> {
+        let left_time = match &node.versions {
+            Versions::ByTime(left_time, _) => left_time,
+            Versions::Newest(key) => return self.shared_join(node, key),
+        };
+        let refuse = |what: &str, hint: &str| Err(PlannerError::new(what, node.span).hint(hint));
+        let left = self.final_rows(&node.left, "a join with FOR SYSTEM_TIME AS OF", node.span)?;
+        let left_time = node.left.schema().index_of_column(left_time).map_err(datafusion)?;
+        let left_time = left.columns[left_time].clone();
+        let mut right = self.plan(&node.right)?;
+        let keys = keys(node, &left, &right)?;
+        const ACCEPTED: &str = "accepted: ON with `=` for each column of the PRIMARY KEY, or of the PARTITION BY, of the table that has \
+                                versions, and no other";
+        let version_time = match right.numbering.take() {
+            Some(numbering) => {
+                let Some((time, keyed)) = numbering.versions() else {
+                    let what = "FOR SYSTEM_TIME AS OF a view that is not the last row of each key";
+                    return refuse(
+                        what,
+                        "accepted: ROW_NUMBER() OVER (PARTITION BY key ORDER BY ts DESC) AS n … WHERE n = 1",
+                    );
+                };
+                // Drop the row number column, which is always 1.
+                right.base.fields.pop();
+                right.roles.pop();
+                right.changelog = false;
+                let mut found: Vec<usize> = keys.iter().filter_map(|(_, r)| column_of(r)).collect();
+                let mut wanted = keyed.to_vec();
+                found.sort_unstable();
+                wanted.sort_unstable();
+                if found != wanted || found.len() != keys.len() {
+                    return refuse("FOR SYSTEM_TIME AS OF by other columns than the key of the versions", ACCEPTED);
+                }
+                right.base.column(time)
+            }
+            None => {
+                let columns: Vec<&str> = node.on.iter().filter_map(|(_, r)| name(r)).collect();
+                let key = primary_key(&node.right);
+                let is_key = key.len() == columns.len() && key.iter().all(|column| columns.contains(&column.as_str()));
+                if key.is_empty() || !is_key {
+                    return refuse("FOR SYSTEM_TIME AS OF by other columns than the key of the versions", ACCEPTED);
+                }
+                let Some(time) = right.with_role(Role::Rowtime) else {
+                    return refuse(
+                        "FOR SYSTEM_TIME AS OF a table whose rows have no event time",
+                        "accepted: a WATERMARK",
+                    );
+                };
+                right.base.column(time)
+            }
+        };
+        // A version that the outer query filters out still exists, and matches no row.
+        let passes = right.filter.take();
+        let changelog = right.changelog;
+        let windowing = left.windowing.clone();
+        let mut sides = [Side::of(left), Side::of(right)];
+        let pairs: Vec<(usize, usize)> = keys.into_iter().map(|pair| push_keys(&mut sides, pair)).collect();
+        let (left_time, right_time) = (sides[0].push(left_time), sides[1].push(version_time));
+        let passes = passes.map(|passes| sides[1].push(expr::to_type(passes, &DataType::Boolean)));
+        let both = Both::make(sides, self)?;
+        let passes = passes.map(|passes| Expr::column(both.width() + both.right.at[passes], DataType::Boolean));
+        let filter = condition(node, &both)?.into_iter().chain(passes).reduce(Expr::and);
+        let join = TemporalJoin {
+            outer: node.outer,
+            keys: pairs.into_iter().map(|pair| both.pair(pair)).collect(),
+            left_time: both.left.at[left_time],
+            right_time: both.right.at[right_time],
+            filter,
+            ttl_ms: self.settings.state_ttl_ms,
+            shared: None,
+        };
+        Ok(self.versioned(node, both, changelog, windowing, join))
+    }
+
+    /// Adds a temporal join operator. `changelog` is whether the right side may retract rows, and `windowing` is the
+    /// left side's windowing.
+    pub fn versioned(
+        &mut self,
+        node: &TemporalNode,
+        mut both: Both,
+        changelog: bool,
+        windowing: Option<Windowing>,
+        join: TemporalJoin,
+    ) -> Rel {
+        let ports = std::mem::take(&mut both.right.ports);
+        both.right.ports = match changelog {
+            true => self.graph.as_changelog(ports, &both.right.schema),
+            false => self.graph.with_op(ports, &both.right.schema),
+        };
+        let kind = if node.outer { JoinKind::Left } else { JoinKind::Inner };
+        let mut out = both.joined(kind, OperatorKind::TemporalJoin(join), false, &mut self.graph);
+        for (at, role) in both.visible.iter().zip(both.roles).take(both.of_left) {
+            out.roles[*at] = role;
+        }
+        out.windowing = windowing;
+        for (name, shown) in out.names.iter_mut().zip(fields(&node.schema)) {
+            name.nullable = shown.nullable;
+        }
+        out
+    }
+}
+
+/// The equi-join keys, as expressions over the base of each side.
+pub fn keys(node: &TemporalNode, left: &Rel, right: &Rel) -> Result<Vec<(Expr, Expr)>, PlannerError> {
+    let key = |expr, plan: &LogicalPlan, rel: &Rel| expr::lower(expr, plan.schema()).map(|key| rel.over_base(key));
+    node.on.iter().map(|(l, r)| Ok((key(l, &node.left, left)?, key(r, &node.right, right)?))).collect()
+}
+
+/// The join's non-equi condition, over the columns of both sides.
+pub fn condition(node: &TemporalNode, both: &Both) -> Result<Option<Expr>, PlannerError> {
+    let Some(filter) = &node.filter else { return Ok(None) };
+    let lowered = expr::to_type(expr::lower(filter, &node.schema)?, &DataType::Boolean);
+    Ok(Some(lowered.map_columns(&|column| both.visible[column])))
+}
+
+fn name(expr: &DfExpr) -> Option<&str> {
+    match expr {
+        DfExpr::Column(column) => Some(&column.name),
+        DfExpr::Cast(cast) => name(&cast.expr),
+        _ => None,
+    }
+}
+
+/// The primary key of the table that a plan scans.
+fn primary_key(plan: &LogicalPlan) -> Vec<String> {
+    let mut key = Vec::new();
+    let _ = plan.apply_with_subqueries(|plan| {
+        if let Some(table) = scanned(plan) {
+            key = table.primary_key.clone();
+        }
+        Ok(TreeNodeRecursion::Continue)
+    });
+    key
+}

@@ -1,0 +1,290 @@
+//! Translates nodes of the logical plan to operators, with one file per kind of node. A [`rel::Rel`] describes the rows
+//! between them.
+
+pub mod aggregate;
+pub mod changelog;
+pub mod expr;
+pub mod figures;
+pub mod join;
+pub mod numbering;
+pub mod over;
+pub mod recognize;
+pub mod rel;
+pub mod roles;
+pub mod scalar_subquery;
+pub mod session;
+pub mod side;
+pub mod sink;
+pub mod source;
+pub mod top_n;
+pub mod unnest;
+pub mod values;
+pub mod window;
+
+use super::config::Settings;
+use super::graph::{Graph, NodeId};
+use crate::logical::changelog::ChangelogNode;
+use crate::logical::nodes::{OperatorNode, WindowTvf};
+use crate::logical::pattern::MatchNode;
+use crate::logical::subquery;
+use crate::logical::temporal::TemporalNode;
+use crate::logical::ttl::TtlNode;
+use crate::logical::unnest::UnnestNode;
+use crate::text::diagnose::datafusion;
+use crate::text::error::{PlannerError, Span};
+use datafusion_common::DFSchema;
+use datafusion_expr::{Distinct, Expr as DfExpr, LogicalPlan, Union};
+use ef_proto::expr::{Expr, ExprKind, Scalar};
+use ef_proto::place::Constraint;
+use ef_proto::schema::{DataType, Field};
+use numbering::Numbering;
+use rel::{Columns, Rel};
+use roles::Role;
+use side::SideOutputs;
+use source::Sources;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub struct Lowering<'a> {
+    pub settings: &'a Settings,
+    pub graph: Graph,
+    pub sources: Sources,
+    pub sides: SideOutputs,
+    /// The placement of lookup tables, by lookup operator.
+    pub places: BTreeMap<NodeId, Constraint>,
+    /// Whether the current node is the input of a filter, with only projections in between.
+    pub filtered: bool,
+    /// The right side of the current join with FOR SYSTEM_TIME.
+    pub versions: Option<Arc<LogicalPlan>>,
+    /// Whether the current node is the right side of a temporal join, or feeds one only through nodes that preserve row versions.
+    pub versioned: bool,
+}
+
+impl Lowering<'_> {
+    /// The state TTL for an input's rows: from a hint, or else the job's. None: unlimited.
+    pub fn ttl_ms(&self, rel: &Rel) -> Option<u64> {
+        rel.ttl_ms.or(self.settings.state_ttl_ms).filter(|ms| *ms > 0)
+    }
+
+    pub fn plan(&mut self, plan: &LogicalPlan) -> Result<Rel, PlannerError> {
+        use LogicalPlan::{Filter, Projection, SubqueryAlias, Window};
+        let above = (self.filtered, self.versioned);
+        self.filtered &= matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_) | Window(_));
+        let is_side = self.versions.as_deref().is_some_and(|side| std::ptr::eq(side, plan));
+        self.versioned = (self.versioned || is_side) && source::keeps_versions(plan);
+        let planned = self.node(plan);
+        (self.filtered, self.versioned) = above;
+        planned
+    }
+
+    /// Lowers a node for an operator that accepts no updates. A changelog with only insertions becomes insert-only rows.
+    pub fn rows(&mut self, plan: &LogicalPlan) -> Result<Rel, PlannerError> {
+        let mut rel = self.plan(plan)?;
+        rel.plain(&mut self.graph)?;
+        Ok(rel)
+    }
+
+    /// Like [`Lowering::rows`], but fails if the rows have updates. `what` names the consumer in the error.
+    pub fn final_rows(&mut self, plan: &LogicalPlan, what: &str, span: Span) -> Result<Rel, PlannerError> {
+        let rel = self.rows(plan)?;
+        if rel.changelog { Err(takes_no_changelog(what, span)) } else { Ok(rel) }
+    }
+
+    pub fn node(&mut self, plan: &LogicalPlan) -> Result<Rel, PlannerError> {
+        match plan {
+            LogicalPlan::TableScan(scan) => self.sources.scan(scan, self.versioned, &mut self.graph),
+            LogicalPlan::Projection(projection) => {
+                let mut rel = self.plan(&projection.input)?;
+                let exprs = self.exprs(&projection.expr, projection.input.schema())?;
+                rel.project(exprs, fields(&projection.schema), &mut self.graph)?;
+                Ok(rel)
+            }
+            LogicalPlan::Filter(filter) => {
+                let above = std::mem::replace(&mut self.filtered, true);
+                let mut rel = self.plan(&filter.input)?;
+                let predicate = expr::lower(&filter.predicate, filter.input.schema())?;
+                if predicate.kind == ExprKind::Literal(Scalar::Boolean(true)) {
+                    return Ok(rel);
+                }
+                rel.restrict(expr::to_type(predicate, &DataType::Boolean), &mut self.graph)?;
+                if !above && rel.numbering.as_ref().is_some_and(Numbering::is_certain) {
+                    rel.make(&mut self.graph)?;
+                }
+                Ok(rel)
+            }
+            LogicalPlan::SubqueryAlias(alias) => self.plan(&alias.input),
+            LogicalPlan::Subquery(subquery) => self.plan(&subquery.subquery),
+            LogicalPlan::Union(union) => self.union(union),
+            LogicalPlan::Aggregate(aggregate) => match subquery::value(aggregate) {
+                Some(value) => self.only_row(aggregate, value),
+                None => self.aggregate(aggregate),
+            },
+            LogicalPlan::Distinct(Distinct::All(input)) => {
+                let rel = self.plan(input)?;
+                let keys = (0..rel.columns.len()).map(|i| (rel.columns[i].clone(), rel.names[i].clone())).collect();
+                self.grouped(rel, keys, vec![])
+            }
+            LogicalPlan::Join(join) => self.join(join),
+            LogicalPlan::Window(window) => self.windows(window),
+            LogicalPlan::Limit(limit) => self.limited(limit),
+            LogicalPlan::Sort(sort) => self.sorted(sort),
+            LogicalPlan::Values(values) => self.values(values),
+            LogicalPlan::EmptyRelation(empty) if empty.produce_one_row => Ok(self.numbered_rows(1)),
+            LogicalPlan::Extension(extension) => {
+                let node = extension.node.as_any();
+                if let Some(tvf) = node.downcast_ref::<WindowTvf>() {
+                    self.window(tvf)
+                } else if let Some(call) = node.downcast_ref::<OperatorNode>() {
+                    self.operator(call)
+                } else if let Some(unnest) = node.downcast_ref::<UnnestNode>() {
+                    self.unnest(unnest)
+                } else if let Some(pattern) = node.downcast_ref::<MatchNode>() {
+                    self.recognize(pattern)
+                } else if let Some(join) = node.downcast_ref::<TemporalNode>() {
+                    let above = self.versions.replace(join.right.clone());
+                    let joined = self.temporal_join(join);
+                    self.versions = above;
+                    joined
+                } else if let Some(changelog) = node.downcast_ref::<ChangelogNode>() {
+                    self.changelog(changelog)
+                } else if let Some(kept) = node.downcast_ref::<TtlNode>() {
+                    let mut rel = self.plan(&kept.input)?;
+                    rel.ttl_ms = Some(kept.ms.unsigned_abs());
+                    Ok(rel)
+                } else {
+                    Err(PlannerError::new(format!("{} is not supported", extension.node.name()), Span::UNKNOWN))
+                }
+            }
+            other => Err(unsupported(other)),
+        }
+    }
+
+    pub fn exprs(&self, exprs: &[DfExpr], schema: &DFSchema) -> Result<Vec<Expr>, PlannerError> {
+        exprs.iter().map(|expr| expr::lower(expr, schema)).collect()
+    }
+
+    /// Lowers UNION ALL. It needs no operator: the inputs become several edges into the next one.
+    pub fn union(&mut self, union: &Union) -> Result<Rel, PlannerError> {
+        let names = fields(&union.schema);
+        let mut rels = Vec::with_capacity(union.inputs.len());
+        for input in &union.inputs {
+            let mut rel = self.plan(input)?;
+            let columns = Columns::of(&rel).exprs.into_iter();
+            let typed = columns.zip(&names).map(|(column, name)| expr::to_type(column, &name.ty)).collect();
+            rel.project(typed, names.clone(), &mut self.graph)?;
+            rel.make(&mut self.graph)?;
+            // Drop the columns carried for late rows, because their positions differ between the inputs.
+            if rel.base.len() > names.len() {
+                rel.carry = None;
+                rel.make(&mut self.graph)?;
+            }
+            rels.push(rel);
+        }
+        let changelog = rels.iter().any(|rel| rel.changelog);
+        let inserts = rels.iter().all(|rel| rel.inserts || !rel.changelog);
+        let mut all: Option<Rel> = None;
+        for mut rel in rels {
+            if changelog && !rel.changelog {
+                rel.ports = self.graph.with_op(rel.ports, &rel.base);
+                rel.changelog = true;
+            }
+            rel.inserts = inserts;
+            match &mut all {
+                None => all = Some(rel),
+                Some(first) => {
+                    first.ports.extend(rel.ports);
+                    first.carry = first.carry.take().filter(|carry| rel.carry.as_ref() == Some(carry));
+                    let same = first.windowing == rel.windowing;
+                    for (role, other) in first.roles.iter_mut().zip(&rel.roles) {
+                        if role != other || !same && *role != Role::Rowtime {
+                            *role = Role::Plain;
+                        }
+                    }
+                    if !same {
+                        first.windowing = None;
+                    }
+                }
+            }
+        }
+        all.ok_or_else(|| PlannerError::new("a UNION of nothing", Span::UNKNOWN))
+    }
+
+    pub fn operator(&mut self, node: &OperatorNode) -> Result<Rel, PlannerError> {
+        let mut rel = self.final_rows(&node.input, node.operator.function(), node.span)?;
+        let args = node.arg_indices().map_err(datafusion)?;
+        let time = node.operator.time_arg();
+        if time.is_some() {
+            // Rows that are late by the new event time are not the table's late rows, so stop carrying the table's columns.
+            rel.carry = None;
+            if !self.graph.has_event_time(&rel.ports) {
+                let message = format!("{}: an input table is unbounded and has no watermark", node.operator.function());
+                return Err(
+                    PlannerError::new(message, node.span).hint("accepted: WATERMARK FOR the time of its messages")
+                );
+            }
+        }
+        // Arguments are cast to the declared types in additional columns after the input.
+        let visible = rel.columns.len();
+        let Columns { mut exprs, mut names } = Columns::of(&rel);
+        let mut at = Vec::with_capacity(args.len());
+        for (number, arg) in args.into_iter().enumerate() {
+            let Some(declared) = node.operator.arg_type(number).filter(|ty| **ty != rel.columns[arg].ty) else {
+                at.push(arg);
+                continue;
+            };
+            at.push(exprs.len());
+            exprs.push(expr::to_type(Expr::column(arg, rel.columns[arg].ty.clone()), declared));
+            names.push(Field::new(&rel.names[arg].name, declared.clone(), true));
+        }
+        rel.project(exprs, names, &mut self.graph)?;
+        rel.make(&mut self.graph)?;
+        let mut schema = rel.base.clone();
+        schema.fields.extend(fields(&node.schema).into_iter().skip(visible));
+        if let Some(time) = time {
+            schema
+                .fields
+                .iter_mut()
+                .zip(fields(&node.schema))
+                .for_each(|(field, made)| field.nullable |= made.nullable);
+            rel.roles.fill(Role::Plain);
+            (rel.roles[at[time]], rel.windowing) = (Role::Rowtime, None);
+        }
+        let kind = node.operator.make(at, self.ttl_ms(&rel));
+        let port = self.graph.add(kind, vec![rel.ports.clone()], schema.clone(), false);
+        let mut out = Rel::of(vec![port], schema, false);
+        out.roles[..rel.roles.len()].copy_from_slice(&rel.roles);
+        out.windowing = rel.windowing;
+        let outputs = rel.base.len()..out.base.len();
+        out.columns = (0..visible).chain(outputs).map(|i| out.base.column(i)).collect();
+        out.names = fields(&node.schema);
+        out.carry = rel.carry;
+        Ok(out)
+    }
+}
+
+/// The output columns of a plan node. Types that only DataFusion has are replaced by their counterpart; the lowered
+/// expressions determine the final types.
+pub fn fields(schema: &DFSchema) -> Vec<Field> {
+    let field = |field: &arrow_schema::FieldRef| {
+        let ty = DataType::from_arrow(field.data_type()).unwrap_or(DataType::Null);
+        Field::new(field.name(), ty, field.is_nullable())
+    };
+    schema.fields().iter().map(field).collect()
+}
+
+pub fn takes_no_changelog(what: &str, span: Span) -> PlannerError {
+    PlannerError::new(format!("{what} over rows that are updated later is not supported"), span)
+        .hint("an input with a GROUP BY on window_start and window_end, or without GROUP BY, has rows that are final")
+}
+
+fn unsupported(plan: &LogicalPlan) -> PlannerError {
+    let (what, hint) = match plan {
+        LogicalPlan::EmptyRelation(_) => {
+            ("a query that reads no table", "a FROM with a table, and a WHERE that can be true")
+        }
+        LogicalPlan::RecursiveQuery(_) => ("WITH RECURSIVE", "a plain WITH"),
+        LogicalPlan::Distinct(_) => ("SELECT DISTINCT ON", "SELECT DISTINCT, or GROUP BY with FIRST_VALUE"),
+        _ => ("this statement", "a SELECT over tables and views"),
+    };
+    PlannerError::new(format!("{what} is not supported"), Span::UNKNOWN).hint(format!("accepted: {hint}"))
+}

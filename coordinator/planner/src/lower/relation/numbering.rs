@@ -1,0 +1,95 @@
+//! Pending row numbers: rows are numbered once a condition bounds the numbers.
+
+use super::roles::Windowing;
+use crate::lower::graph::columns::column_of;
+use crate::text::error::Span;
+use ef_proto::expr::{BinaryOp, Expr, ExprKind, Scalar};
+use ef_proto::plan::{Order, Time};
+
+/// A pending ROW_NUMBER() for which no operator has been created yet.
+#[derive(Clone, Debug)]
+pub struct Numbering {
+    pub keys: Vec<usize>,
+    pub order: Vec<Order>,
+    pub retracting: bool,
+    pub limit: Option<u64>,
+    pub ttl_ms: Option<u64>,
+    /// Set if the order is by time, ascending: rows can be numbered without a limit, and the first one is final.
+    pub time: Option<Time>,
+    /// Set if the order is by time, descending: among equal rows, the last to arrive is the newest.
+    pub newest: Option<Time>,
+    /// Whether there is no order: rows are numbered as they arrive, and none is retracted.
+    pub any: bool,
+    /// Set if the keys include a window: the column of its end, and the windowing.
+    pub window: Option<(usize, Windowing)>,
+    /// The event time column, if rows are ordered by it, descending.
+    pub latest: Option<usize>,
+    /// The SQL position of the call.
+    pub span: Span,
+}
+
+impl Numbering {
+    /// If this keeps only the latest row of each key by event time, returns the time column and the key columns.
+    pub fn versions(&self) -> Option<(usize, &[usize])> {
+        Some((self.latest.filter(|_| self.limit == Some(1) && !self.retracting)?, &self.keys))
+    }
+
+    /// Whether the numbers are still unbounded.
+    pub fn waits(&self) -> bool {
+        self.limit.is_none()
+    }
+
+    /// Whether later conditions can no longer change the operator.
+    pub fn is_certain(&self) -> bool {
+        if self.limit.is_some() { self.window.is_some() } else { self.time.is_some() }
+    }
+
+    /// Extracts the row limit from a condition over the base, in which column `at` is the row number. Returns the
+    /// remaining condition.
+    pub fn restrict(&mut self, predicate: Expr, at: usize) -> Option<Expr> {
+        if let ExprKind::Binary { op: BinaryOp::And, left, right } = predicate.kind {
+            let (left, right) = (self.restrict(*left, at), self.restrict(*right, at));
+            return left.into_iter().chain(right).reduce(Expr::and);
+        }
+        let Some((limit, is_all)) = bound(&predicate, at) else { return Some(predicate) };
+        self.limit = Some(self.limit.map_or(limit, |known| known.min(limit)));
+        (!is_all).then_some(predicate)
+    }
+}
+
+/// The highest row number that satisfies the predicate, and whether all lower ones do.
+fn bound(predicate: &Expr, at: usize) -> Option<(u64, bool)> {
+    let (op, left, right) = match &predicate.kind {
+        // The optimizer replaces a bound that is never true by FALSE or NULL.
+        ExprKind::Literal(Scalar::Boolean(false) | Scalar::Null) => return Some((1, false)),
+        ExprKind::Binary { op: BinaryOp::Or, left, right } => {
+            return Some((bound(left, at)?.0.max(bound(right, at)?.0), false));
+        }
+        ExprKind::Binary { op, left, right } => (op, left, right),
+        _ => return None,
+    };
+    let number = |expr: &Expr| match expr.kind {
+        ExprKind::Literal(Scalar::Int(value)) => Some(value),
+        _ => None,
+    };
+    let (op, value) = match (column_of(left), column_of(right)) {
+        (Some(column), _) if column == at => (*op, number(right)?),
+        (_, Some(column)) if column == at => {
+            let turned = match op {
+                BinaryOp::Gt => BinaryOp::Lt,
+                BinaryOp::GtEq => BinaryOp::LtEq,
+                BinaryOp::Eq => BinaryOp::Eq,
+                _ => return None,
+            };
+            (turned, number(left)?)
+        }
+        _ => return None,
+    };
+    let limit = match op {
+        BinaryOp::Lt => value - 1,
+        BinaryOp::LtEq | BinaryOp::Eq => value,
+        _ => return None,
+    };
+    // No row has the number 0: the condition stays and rejects every row.
+    Some((limit.max(1) as u64, limit >= 1 && (op != BinaryOp::Eq || limit == 1)))
+}

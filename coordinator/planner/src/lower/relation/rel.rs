@@ -1,0 +1,407 @@
+//! A relation during lowering: the operator outputs that deliver its rows (the base), and a Calc that is still pending.
+//!
+//! Projections and filters are merged into the pending Calc by substitution. It is materialized as one operator when a
+//! node needs real columns. Costly expressions are never computed twice: if a projection or filter would repeat one,
+//! the pending Calc is materialized first.
+
+use super::expr::is_cheap;
+use super::numbering::Numbering;
+use super::roles::{Role, Windowing};
+use crate::lower::graph::columns::{below, column_of, identity};
+use crate::lower::graph::{Graph, Port};
+use crate::text::error::PlannerError;
+use ef_proto::expr::{Expr, ExprKind};
+use ef_proto::plan::{Calc, OperatorKind, Time, Window, WindowAssign};
+use ef_proto::schema::{DataType, Field, Schema};
+use std::collections::BTreeSet;
+
+/// Maximum number of expression nodes that may be duplicated to keep a Calc pending.
+const REPEATED_MAX: usize = 1000;
+
+/// A pending window TVF. A matching GROUP BY absorbs it, so that it needs no operator of its own.
+#[derive(Clone, Debug)]
+pub struct Assign {
+    pub window: Window,
+    pub time: Time,
+    pub zone: Option<String>,
+    /// The PARTITION BY columns of a session window, as indices into the base.
+    pub partition_by: Vec<usize>,
+    /// A chain of pending Calcs. They run before a GROUP BY that absorbs the sessions, or else after the session
+    /// operator, which needs all rows.
+    pub shared: Vec<Rel>,
+}
+
+/// Source columns that are carried along so that the first window aggregate can output its late rows in full.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Carry {
+    /// The source table.
+    pub table: String,
+    /// The position in the base of each column of the table.
+    pub columns: Vec<usize>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Rel {
+    pub ports: Vec<Port>,
+    /// The columns of the ports, without `_op`; then, while `assign` is pending, the three window columns.
+    pub base: Schema,
+    /// The role of each column of `base`, by position.
+    pub roles: Vec<Role>,
+    pub windowing: Option<Windowing>,
+    pub changelog: bool,
+    /// Whether the changelog has no retractions. Operators that accept changelogs still read it as one, because their
+    /// ids and state depend on that; for others see [`Rel::plain`].
+    pub inserts: bool,
+    pub assign: Option<Assign>,
+    /// A pending ROW_NUMBER(), which is the last base column.
+    pub numbering: Option<Numbering>,
+    pub carry: Option<Carry>,
+    /// The state TTL from a hint; 0 means unlimited.
+    pub ttl_ms: Option<u64>,
+    /// The pending filter, as an expression over the base.
+    pub filter: Option<Expr>,
+    /// The pending projection: one expression over the base for each column of the logical plan's node.
+    pub columns: Vec<Expr>,
+    pub names: Vec<Field>,
+}
+
+/// An operator input whose requested columns have been materialized.
+pub struct Made {
+    pub ports: Vec<Port>,
+    /// The columns, without `_op`.
+    pub schema: Schema,
+    /// Whether the input has no retractions.
+    pub inserts: bool,
+    /// The position of each requested expression.
+    pub at: Vec<usize>,
+    pub carry: Option<Carry>,
+}
+
+/// A list of named expressions that will become the columns of a relation.
+pub struct Columns {
+    pub exprs: Vec<Expr>,
+    pub names: Vec<Field>,
+}
+
+impl Columns {
+    /// Starts with the current columns of `rel`. An operator that needs more appends them.
+    pub fn of(rel: &Rel) -> Columns {
+        let exprs = rel.columns.iter().enumerate().map(|(at, column)| Expr::column(at, column.ty.clone()));
+        Columns { exprs: exprs.collect(), names: rel.names.clone() }
+    }
+
+    /// The position of `expr`. It is added under `name` if it is missing.
+    pub fn place(&mut self, expr: Expr, name: &str) -> usize {
+        let field = Field::new(name, expr.ty.clone(), true);
+        self.place_as(expr, field)
+    }
+
+    fn place_as(&mut self, expr: Expr, field: Field) -> usize {
+        self.exprs.iter().position(|other| *other == expr).unwrap_or_else(|| {
+            self.exprs.push(expr);
+            self.names.push(field);
+            self.exprs.len() - 1
+        })
+    }
+}
+
+impl Rel {
+    /// A relation with all columns of these ports and nothing pending.
+    pub fn of(ports: Vec<Port>, base: Schema, changelog: bool) -> Rel {
+        let columns = identity(&base);
+        Rel {
+            ports,
+            roles: vec![Role::Plain; base.len()],
+            windowing: None,
+            changelog,
+            inserts: false,
+            assign: None,
+            numbering: None,
+            carry: None,
+            ttl_ms: None,
+            filter: None,
+            columns,
+            names: base.fields.clone(),
+            base,
+        }
+    }
+
+    /// The number of base columns that the ports deliver: all except those of a pending window assignment.
+    pub fn delivered(&self) -> usize {
+        self.base.len() - if self.assign.is_some() { 3 } else { 0 }
+    }
+
+    /// The role of an output column.
+    pub fn role(&self, column: usize) -> Role {
+        self.role_of(&self.columns[column])
+    }
+
+    /// The role of an expression over the base.
+    pub fn role_of(&self, expr: &Expr) -> Role {
+        match expr.kind {
+            ExprKind::Column(index) => self.roles[index],
+            _ => Role::Plain,
+        }
+    }
+
+    pub fn with_role(&self, role: Role) -> Option<usize> {
+        self.roles.iter().position(|found| *found == role)
+    }
+
+    /// Rewrites an expression over the output columns into one over the base.
+    pub fn over_base(&self, expr: Expr) -> Expr {
+        expr.substitute(&self.columns)
+    }
+
+    /// Whether to recompute columns rather than materialize now, because a later condition may still bound the pending
+    /// ROW_NUMBER(). `REPEATED_MAX` prevents exponential growth of the expressions.
+    fn waits_for_bound(&self, uses: &[usize]) -> bool {
+        let repeated = || uses.iter().zip(&self.columns).map(|(uses, column)| uses * parts(column)).sum::<usize>();
+        self.numbering.as_ref().is_some_and(Numbering::waits) && repeated() <= REPEATED_MAX
+    }
+
+    /// Replaces the output columns by expressions over them.
+    pub fn project(&mut self, exprs: Vec<Expr>, names: Vec<Field>, graph: &mut Graph) -> Result<(), PlannerError> {
+        let mut uses = vec![0; self.columns.len()];
+        exprs.iter().for_each(|expr| expr.visit_columns(&mut |column| uses[column] += 1));
+        let repeats = uses.iter().zip(&self.columns).any(|(uses, column)| *uses > 1 && !is_cheap(column));
+        if repeats && !self.waits_for_bound(&uses) {
+            self.make_costly(graph)?;
+        }
+        self.columns = exprs.into_iter().map(|expr| self.over_base(expr)).collect();
+        self.names = names;
+        Ok(())
+    }
+
+    /// Keeps the rows for which `predicate`, over the output, is TRUE.
+    pub fn restrict(&mut self, predicate: Expr, graph: &mut Graph) -> Result<(), PlannerError> {
+        let mut uses = vec![0; self.columns.len()];
+        predicate.visit_columns(&mut |column| uses[column] += 1);
+        let repeats = uses.iter().zip(&self.columns).any(|(uses, column)| *uses > 0 && !is_cheap(column));
+        if repeats && !self.waits_for_bound(&uses) {
+            self.make_costly(graph)?;
+        }
+        let predicate = self.over_base(predicate);
+        let number = self.base.len() - 1;
+        let predicate = match &mut self.numbering {
+            Some(numbering) => match numbering.restrict(predicate, number) {
+                Some(rest) => rest,
+                None => return Ok(()),
+            },
+            None => predicate,
+        };
+        self.filter = self.filter.take().into_iter().chain([predicate]).reduce(Expr::and);
+        Ok(())
+    }
+
+    /// Materializes everything pending as operators. The output columns are then the first columns of the ports, in
+    /// order; carried columns follow.
+    pub fn make(&mut self, graph: &mut Graph) -> Result<(), PlannerError> {
+        self.make_assign(graph)?;
+        self.make_numbering(graph)?;
+        self.calculate(graph, false)
+    }
+
+    /// Turns a changelog without retractions into plain rows, for operators that take no updates.
+    pub fn plain(&mut self, graph: &mut Graph) -> Result<(), PlannerError> {
+        self.make_numbering(graph)?;
+        if self.changelog && self.inserts { self.calculate(graph, true) } else { Ok(()) }
+    }
+
+    /// Materializes the pending Calc, unless it changes nothing. If `plain`, the output has no `_op`.
+    fn calculate(&mut self, graph: &mut Graph, plain: bool) -> Result<(), PlannerError> {
+        let visible = self.columns.len();
+        let mut made = Columns { exprs: std::mem::take(&mut self.columns), names: std::mem::take(&mut self.names) };
+        let carry = self.carry.take().map(|carry| {
+            let place = |base: &usize| made.place_as(self.base.column(*base), self.base.fields[*base].clone());
+            Carry { table: carry.table, columns: carry.columns.iter().map(place).collect::<Vec<_>>() }
+        });
+        let Columns { exprs: columns, names } = made;
+        self.names = names;
+        let roles: Vec<Role> = columns.iter().map(|column| self.role_of(column)).collect();
+        let schema = schema_of(&columns, &self.names);
+        if self.filter.is_some() || columns != identity(&self.base) || plain {
+            self.changelog &= !plain;
+            let mut project = columns;
+            if self.changelog {
+                project.push(Expr::column(self.base.len(), DataType::Int8));
+            }
+            let calc = Calc { filter: self.filter.take(), project };
+            self.ports =
+                vec![graph.add(OperatorKind::Calc(calc), vec![self.ports.clone()], schema.clone(), self.changelog)];
+        }
+        self.columns = identity(&schema);
+        self.columns.truncate(visible);
+        self.names.truncate(visible);
+        self.roles = roles;
+        self.base = schema;
+        self.carry = carry;
+        Ok(())
+    }
+
+    /// Materializes costly columns, so that they are computed once. Session windows stay pending, because a GROUP BY
+    /// may absorb them.
+    pub fn make_costly(&mut self, graph: &mut Graph) -> Result<(), PlannerError> {
+        match &self.assign {
+            Some(Assign { window: Window::Session { .. }, .. }) => {
+                self.share();
+                Ok(())
+            }
+            _ => self.make(graph),
+        }
+    }
+
+    /// Moves costly columns into the base of pending sessions.
+    fn share(&mut self) {
+        let delivered = self.delivered();
+        let mut costly: Vec<(Expr, Field)> = Vec::new();
+        for (column, name) in self.columns.iter().zip(&self.names) {
+            if !is_cheap(column) && below(column, delivered) && !costly.iter().any(|(known, _)| known == column) {
+                costly.push((column.clone(), name.clone()));
+            }
+        }
+        let windows = (self.base.fields.split_off(delivered), self.roles.split_off(delivered));
+        let mut calc = Rel::of(vec![], self.base.clone(), false);
+        calc.roles.clone_from(&self.roles);
+        calc.filter = self.filter.take_if(|filter| below(filter, delivered));
+        for (column, name) in &costly {
+            calc.columns.push(column.clone());
+            calc.names.push(name.clone());
+        }
+        self.base = schema_of(&calc.columns, &calc.names);
+        self.roles = calc.columns.iter().map(|column| calc.role_of(column)).collect();
+        self.base.fields.extend(windows.0);
+        self.roles.extend(windows.1);
+        if let Some(assign) = &mut self.assign {
+            assign.shared.push(calc);
+        }
+        let moved = |expr: Expr| match costly.iter().position(|(column, _)| *column == expr) {
+            Some(at) => Expr::column(delivered + at, expr.ty),
+            None => expr.map_columns(&|column| if column < delivered { column } else { column + costly.len() }),
+        };
+        self.columns = std::mem::take(&mut self.columns).into_iter().map(&moved).collect();
+        self.filter = self.filter.take().map(moved);
+    }
+
+    /// Materializes the pending session windows, then their shared Calcs.
+    fn make_shared(&mut self, mut assign: Assign, graph: &mut Graph) -> Result<(), PlannerError> {
+        let shared = std::mem::take(&mut assign.shared);
+        let bounds = self.base.fields.split_off(self.base.len() - 3);
+        let roles = self.roles.split_off(self.base.len());
+        let mut rows = Rel::of(std::mem::take(&mut self.ports), shared[0].base.clone(), false);
+        rows.roles = shared[0].roles.iter().copied().chain(roles).collect();
+        rows.base.fields.extend_from_slice(&bounds);
+        rows.assign = Some(assign);
+        for Rel { columns, names, filter, .. } in shared {
+            let behind = identity(&rows.base).split_off(rows.base.len() - bounds.len());
+            rows.columns = columns.into_iter().chain(behind).collect();
+            rows.names = names.into_iter().chain(bounds.iter().cloned()).collect();
+            rows.filter = filter;
+            rows.make(graph)?;
+        }
+        (self.ports, self.base, self.roles) = (rows.ports, rows.base, rows.roles);
+        Ok(())
+    }
+
+    /// Materializes the filtered input with a column for each of `exprs` (over the base, without pending window
+    /// columns). Plain columns keep the base's order, so that positions do not depend on whether a Calc was needed.
+    pub fn make_columns(mut self, exprs: &[(Expr, Field)], graph: &mut Graph) -> Result<Made, PlannerError> {
+        debug_assert!(self.assign.is_none() || exprs.iter().all(|(expr, _)| below(expr, self.delivered())));
+        self.drop_assign(graph)?;
+        let mut plain: BTreeSet<usize> = exprs.iter().filter_map(|(expr, _)| column_of(expr)).collect();
+        if let Some(carry) = &self.carry {
+            plain.extend(&carry.columns);
+        }
+        if plain.is_empty() && exprs.is_empty() && !self.base.is_empty() {
+            // Keep at least one column, so that rows can be counted.
+            plain.insert(0);
+        }
+        let names = plain.iter().map(|index| self.base.fields[*index].clone()).collect();
+        let mut made = Columns { exprs: plain.iter().map(|index| self.base.column(*index)).collect(), names };
+        let at = exprs.iter().map(|(expr, name)| made.place_as(expr.clone(), name.clone())).collect();
+        (self.columns, self.names) = (made.exprs, made.names);
+        self.make(graph)?;
+        let inserts = self.inserts || !self.changelog;
+        Ok(Made { ports: self.ports, schema: self.base, inserts, at, carry: self.carry })
+    }
+
+    /// Materializes the pending window assignment as an operator, over only the columns that are needed.
+    fn make_assign(&mut self, graph: &mut Graph) -> Result<(), PlannerError> {
+        let Some(mut assign) = self.assign.take() else { return Ok(()) };
+        let is_session = matches!(assign.window, Window::Session { .. });
+        if is_session {
+            self.carry = None;
+        }
+        if !assign.shared.is_empty() {
+            return self.make_shared(assign, graph);
+        }
+        let delivered = self.base.len() - 3;
+        let mut needed: BTreeSet<usize> = self.columns.iter().chain(&self.filter).flat_map(Expr::columns).collect();
+        if let Time::Event { column } = assign.time {
+            needed.insert(column);
+        }
+        if let Some(carry) = &self.carry {
+            needed.extend(&carry.columns);
+        }
+        needed.retain(|column| *column < delivered);
+        if needed.is_empty() {
+            needed.insert(0);
+        }
+        let kept: Vec<usize> = needed.into_iter().collect();
+        if is_session {
+            return self.make_sessions(assign, &kept, graph);
+        }
+        // The new position of a base column: kept columns move up, and the window columns stay the last three.
+        let to = |column: usize| match kept.binary_search(&column) {
+            Ok(at) => at,
+            Err(_) => column + kept.len() - delivered,
+        };
+        let mut below = Rel::of(self.ports.clone(), Schema::new(self.base.fields[..delivered].to_vec()), false);
+        below.columns = kept.iter().map(|i| self.base.column(*i)).collect();
+        below.names = kept.iter().map(|i| self.base.fields[*i].clone()).collect();
+        below.make(graph)?;
+        if let Time::Event { column } = &mut assign.time {
+            *column = to(*column);
+        }
+        let mut fields = below.base.fields.clone();
+        fields.extend_from_slice(&self.base.fields[delivered..]);
+        let mut roles: Vec<Role> = kept.iter().map(|i| self.roles[*i]).collect();
+        roles.extend_from_slice(&self.roles[delivered..]);
+        let kind =
+            OperatorKind::WindowAssign(WindowAssign { window: assign.window, time: assign.time, zone: assign.zone });
+        self.base = Schema::new(fields);
+        self.roles = roles;
+        self.ports = vec![graph.add(kind, vec![below.ports], self.base.clone(), false)];
+        self.columns = std::mem::take(&mut self.columns).into_iter().map(|expr| expr.map_columns(&to)).collect();
+        self.filter = self.filter.take().map(|filter| filter.map_columns(&to));
+        if let Some(carry) = &mut self.carry {
+            carry.columns.iter_mut().for_each(|column| *column = to(*column));
+        }
+        Ok(())
+    }
+
+    /// Removes the pending window assignment, because an aggregate absorbs it.
+    fn drop_assign(&mut self, graph: &mut Graph) -> Result<(), PlannerError> {
+        let Some(assign) = self.assign.take() else { return Ok(()) };
+        let delivered = self.base.len() - 3;
+        self.base.fields.truncate(delivered);
+        self.roles.truncate(delivered);
+        for mut calc in assign.shared {
+            calc.ports = std::mem::take(&mut self.ports);
+            calc.make(graph)?;
+            self.ports = calc.ports;
+        }
+        Ok(())
+    }
+}
+
+/// The schema of an operator with these columns.
+fn schema_of(columns: &[Expr], names: &[Field]) -> Schema {
+    let field = |(column, name): (&Expr, &Field)| Field::new(&name.name, column.ty.clone(), name.nullable);
+    Schema::new(columns.iter().zip(names).map(field).collect())
+}
+
+/// The number of nodes of an expression.
+fn parts(expr: &Expr) -> usize {
+    1 + expr.children().into_iter().map(parts).sum::<usize>()
+}

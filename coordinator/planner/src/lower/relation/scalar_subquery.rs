@@ -1,0 +1,41 @@
+//! Lowers a scalar subquery, which must have at most one row per key; a second row is an error.
+
+use super::expr::{self, to_type};
+use super::rel::Rel;
+use super::{Lowering, fields};
+use crate::text::error::PlannerError;
+use datafusion_expr::{Aggregate, Expr as DfExpr};
+use ef_proto::plan::{OperatorKind, Order, TopN};
+
+impl Lowering<'_> {
+    /// Adds the operator that enforces a single row. `value` is the subquery's selected expression.
+    pub fn only_row(&mut self, aggregate: &Aggregate, value: &DfExpr) -> Result<Rel, PlannerError> {
+        let mut rel = self.plan(&aggregate.input)?;
+        let names = fields(&aggregate.schema);
+        let mut exprs = Vec::with_capacity(names.len());
+        for (expr, name) in aggregate.group_expr.iter().chain([value]).zip(&names) {
+            exprs.push(to_type(expr::lower(expr, aggregate.input.schema())?, &name.ty));
+        }
+        let keys: Vec<usize> = (0..exprs.len() - 1).collect();
+        rel.carry = None;
+        rel.project(exprs, names, &mut self.graph)?;
+        rel.make(&mut self.graph)?;
+        let (retracting, ttl_ms) = (rel.changelog, self.ttl_ms(&rel));
+        let kind = OperatorKind::TopN(TopN {
+            keys,
+            // Any order will do for a single row.
+            order: vec![Order { column: 0, descending: false, nulls_first: true }],
+            limit: 1,
+            retracting,
+            ttl_ms,
+            inserts: !retracting,
+            strict: true,
+            ..TopN::default()
+        });
+        let port = self.graph.add(kind, vec![rel.ports], rel.base.clone(), true);
+        let mut out = Rel::of(vec![port], rel.base, true);
+        out.inserts = !retracting;
+        out.names = rel.names;
+        Ok(out)
+    }
+}

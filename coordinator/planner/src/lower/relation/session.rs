@@ -1,0 +1,96 @@
+//! Lowers session windows that no GROUP BY absorbs: an aggregate collects the rows of each session, and emits them with
+//! the session's bounds when it closes.
+
+use super::rel::{Assign, Rel};
+use super::roles::Role;
+use crate::lower::graph::Graph;
+use crate::text::error::PlannerError;
+use ef_proto::expr::Expr;
+use ef_proto::function::Builtin;
+use ef_proto::plan::{Aggregate, AggregateFunction, Calc, OperatorKind, Phase, Time, Unnest, WindowAggregate};
+use ef_proto::schema::{DataType, Field, Schema};
+
+/// The number of columns for the bounds and the time of a session. They precede the columns of its rows.
+const BOUNDS: usize = 3;
+
+impl Rel {
+    /// Materializes the pending session windows `assign`, keeping the base columns `kept`.
+    pub fn make_sessions(&mut self, assign: Assign, kept: &[usize], graph: &mut Graph) -> Result<(), PlannerError> {
+        let delivered = self.base.len() - BOUNDS;
+        let bounds = self.base.fields.split_off(delivered);
+        let column = |index: usize| self.base.column(index);
+        let field = |index: usize| self.base.fields[index].clone();
+
+        // The aggregate's input has the keys, the time, and the whole row as one value.
+        let mut inputs = assign.partition_by.clone();
+        let time = match assign.time {
+            Time::Event { column } => {
+                inputs.push(column);
+                Time::Event { column: assign.partition_by.len() }
+            }
+            Time::Processing => Time::Processing,
+        };
+        let row = DataType::Row(kept.iter().map(|index| field(*index)).collect());
+        let args = kept.iter().map(|index| column(*index)).collect();
+        let mut below = Rel::of(self.ports.clone(), self.base.clone(), false);
+        below.columns = inputs.iter().map(|index| column(*index)).collect();
+        below.columns.push(Expr::call(Builtin::MakeRow.name(), args, row.clone()));
+        below.names = inputs.iter().map(|index| field(*index)).collect();
+        below.names.push(Field::new("row", row.clone(), true));
+        below.make(graph)?;
+
+        let rows = DataType::Array(Box::new(row.clone()));
+        let collected = Aggregate {
+            function: AggregateFunction::ArrayAgg,
+            own: None,
+            arg: Some(inputs.len()),
+            arg_ty: row,
+            filter: None,
+            distinct: false,
+            ty: rows.clone(),
+        };
+        let keys: Vec<usize> = (0..assign.partition_by.len()).collect();
+        let mut fields: Vec<Field> = assign.partition_by.iter().map(|index| field(*index)).collect();
+        fields.push(Field::new("rows", rows.clone(), true));
+        fields.extend_from_slice(&bounds);
+        let ltz = assign.zone.is_some() || matches!(bounds[0].ty, DataType::TimestampLtz(_));
+        let first = keys.len();
+        let kind = OperatorKind::WindowAggregate(WindowAggregate {
+            window: assign.window,
+            time,
+            ltz,
+            zone: assign.zone,
+            keys,
+            aggregates: vec![collected],
+            phase: Phase::Single,
+            late_output: false,
+        });
+        let sessions = graph.add(kind, vec![below.ports], Schema::new(fields), false);
+
+        // Move the array to the last column, where UNNEST expects it.
+        let mut project: Vec<Expr> =
+            bounds.iter().enumerate().map(|(i, bound)| Expr::column(first + 1 + i, bound.ty.clone())).collect();
+        project.push(Expr::column(first, rows.clone()));
+        let mut fields = bounds.clone();
+        fields.push(Field::new("rows", rows.clone(), true));
+        let calc = OperatorKind::Calc(Calc { filter: None, project });
+        let calc = graph.add(calc, vec![vec![sessions]], Schema::new(fields), false);
+        let mut fields = bounds;
+        fields.extend(Unnest::items(&rows).unwrap_or_default());
+        let unnest = Unnest { column: BOUNDS, outer: false, numbered: false, changelog: false };
+        let schema = Schema::new(fields);
+        self.ports = vec![graph.add(OperatorKind::Unnest(unnest), vec![vec![calc]], schema.clone(), false)];
+
+        // The rows' own times are now behind the watermark, so only the session's time remains a time attribute.
+        self.roles = vec![Role::Plain; schema.len()];
+        self.roles[..BOUNDS].copy_from_slice(&[Role::Start, Role::End, Role::WindowTime]);
+        self.base = schema;
+        let to = |index: usize| match kept.binary_search(&index) {
+            Ok(at) => BOUNDS + at,
+            Err(_) => index - delivered,
+        };
+        self.columns = std::mem::take(&mut self.columns).into_iter().map(|expr| expr.map_columns(&to)).collect();
+        self.filter = self.filter.take().map(|filter| filter.map_columns(&to));
+        Ok(())
+    }
+}

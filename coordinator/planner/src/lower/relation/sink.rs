@@ -1,0 +1,248 @@
+//! Lowers sinks. Each target has one sink operator for the whole job, which all INSERTs into that table feed.
+
+use super::rel::Rel;
+use crate::bind::bound::{Insert, Target};
+use crate::logical::catalog::{Catalog, ColumnKind, Table};
+use crate::lower::graph::columns::identity;
+use crate::lower::graph::{Graph, NodeId, Port, upsert};
+use crate::text::error::{PlannerError, Span};
+use ef_proto::connector::{Changelog, Format, Given, SinkConnector, SourceCommon};
+use ef_proto::model::{CHAMPION, Reference, check_name};
+use ef_proto::place::Constraint;
+use ef_proto::plan::{Calc, Guard, OperatorKind, Score, Sink};
+use ef_proto::schema::{DataType, Schema};
+
+/// The job's sink targets and their inputs, in file order.
+#[derive(Default)]
+pub struct Sinks {
+    targets: Vec<Written>,
+}
+
+struct Written {
+    target: Target,
+    span: Span,
+    inputs: Vec<Input>,
+}
+
+struct Input {
+    ports: Vec<Port>,
+    /// The columns, without `_op`.
+    schema: Schema,
+    changelog: bool,
+    /// See [`Rel::inserts`].
+    inserts: bool,
+}
+
+/// The sink operator for a target, and how its inputs must be adapted.
+struct Resolved {
+    sink: Sink,
+    schema: Schema,
+    /// Whether the sink receives the row kind (`_op`).
+    with_op: bool,
+    constraint: Constraint,
+    /// For each input, whether it must be deduplicated to the last row per primary key before the sink.
+    kept: Vec<bool>,
+    /// The table's options. None for the stdout sink, which has no table.
+    given: Option<Given>,
+}
+
+impl Sinks {
+    pub fn add(&mut self, insert: &Insert, mut rel: Rel, graph: &mut Graph) -> Result<(), PlannerError> {
+        rel.carry = None;
+        rel.make(graph)?;
+        if let Some(field) = rel.base.fields.iter().find(|field| field.ty == DataType::Interval) {
+            let message = format!("column `{}` is an INTERVAL, which cannot be written to a table", field.name);
+            return Err(
+                PlannerError::new(message, insert.span).hint("accepted: a number, such as TIMESTAMPDIFF(SECOND, a, b)")
+            );
+        }
+        let input = Input { ports: rel.ports, schema: rel.base, changelog: rel.changelog, inserts: rel.inserts };
+        self.target(insert.target.clone(), insert.span).inputs.push(input);
+        Ok(())
+    }
+
+    /// Adds a side output whose rows already have the table's columns.
+    pub fn add_side(&mut self, table: &str, ports: Vec<Port>, schema: Schema, span: Span) {
+        let input = Input { ports, schema, changelog: false, inserts: false };
+        self.target(Target::Table(table.to_string()), span).inputs.push(input);
+    }
+
+    fn target(&mut self, target: Target, span: Span) -> &mut Written {
+        let at = self.targets.iter().position(|written| written.target == target).unwrap_or_else(|| {
+            self.targets.push(Written { target, span, inputs: Vec::new() });
+            self.targets.len() - 1
+        });
+        &mut self.targets[at]
+    }
+
+    /// Adds the sink operators and returns their placement constraints. `ttl_ms` is the state TTL for deduplication.
+    pub fn finish(
+        self,
+        catalog: &Catalog,
+        ttl_ms: Option<u64>,
+        graph: &mut Graph,
+    ) -> Result<Vec<(NodeId, Constraint)>, PlannerError> {
+        self.targets.into_iter().map(|written| written.make(catalog, ttl_ms, graph)).collect()
+    }
+}
+
+/// Drops `_op` from a changelog that has no retractions. `schema` excludes `_op`.
+fn plain(graph: &mut Graph, ports: Vec<Port>, schema: &Schema) -> Vec<Port> {
+    let kind = OperatorKind::Calc(Calc { filter: None, project: identity(schema) });
+    vec![graph.add(kind, vec![ports], schema.clone(), false)]
+}
+
+/// The operator that counts the rows written to a model guard table. The table's sink itself gets no rows.
+fn guard(table: &Table, changelog: bool) -> Result<Guard, PlannerError> {
+    let fields = table.sink_schema().fields;
+    let guards: Vec<String> = fields.iter().skip(2).map(|field| field.name.clone()).collect();
+    let wrong = |what: String| PlannerError::new(format!("table `{}`: {what}", table.name), table.span);
+    if guards.is_empty() || fields.iter().any(|field| field.ty != DataType::Int64) {
+        let hint = "accepted: version BIGINT, judged BIGINT, then a BIGINT for each guard, as in false_alerts BIGINT";
+        return Err(wrong("these are not the columns of a guard".into()).hint(hint));
+    }
+    guards.iter().try_for_each(|guard| check_name("guard", guard)).map_err(wrong)?;
+    if let Some(taken) = guards.iter().find(|guard| Score::GUARDS.contains(&guard.as_str())) {
+        return Err(wrong(format!("ML_PREDICT counts the guard `{taken}` itself")).hint("accepted: another name"));
+    }
+    let model = table.options.get("model").cloned().unwrap_or_default();
+    check_name("model", &model).map_err(wrong)?;
+    Ok(Guard { reference: Reference { model, alias: CHAMPION.into(), version: 0, optional: true }, guards, changelog })
+}
+
+impl Written {
+    fn make(
+        self,
+        catalog: &Catalog,
+        ttl_ms: Option<u64>,
+        graph: &mut Graph,
+    ) -> Result<(NodeId, Constraint), PlannerError> {
+        let changelog = self.inputs.iter().any(|input| input.changelog);
+        let updates = self.inputs.iter().any(|input| input.changelog && !input.inserts);
+        let resolved = match self.resolve(changelog, catalog, graph) {
+            // A changelog without updates can also be written to an append-only table.
+            Err(_) if changelog && !updates => self.resolve(false, catalog, graph)?,
+            resolved => resolved?,
+        };
+        let Resolved { sink, schema, with_op, constraint, kept, given } = resolved;
+        let mut ports = Vec::new();
+        for (input, is_kept) in self.inputs.into_iter().zip(kept) {
+            let found: Vec<_> = input.schema.fields.iter().map(|field| &field.ty).collect();
+            if found != schema.fields.iter().map(|field| &field.ty).collect::<Vec<_>>() {
+                let message = format!("internal error of the planner: `{}` is fed {:?}", sink.table, input.schema);
+                return Err(PlannerError::new(message, self.span));
+            }
+            ports.extend(match (input.changelog, with_op) {
+                (false, true) => graph.with_op(input.ports, &input.schema),
+                (true, false) => plain(graph, input.ports, &input.schema),
+                _ if is_kept => {
+                    let last = OperatorKind::TopN(upsert::last_of_each(&sink.keys, ttl_ms));
+                    vec![graph.add(last, vec![input.ports], input.schema, true)]
+                }
+                _ => input.ports,
+            });
+        }
+        if let Some(table) = catalog.tables.get(&sink.table).filter(|table| table.connector() == Guard::CONNECTOR) {
+            ports = vec![graph.add(OperatorKind::Guard(guard(table, with_op)?), vec![ports], schema.clone(), with_op)];
+        }
+        let schema = if with_op { schema.with_op() } else { schema };
+        let port = graph.add(OperatorKind::Sink(sink), vec![ports], schema, with_op);
+        if let Some(given) = given {
+            graph.give(port, given);
+        }
+        Ok((port.node, constraint))
+    }
+
+    /// Resolves the target's connector and format. `changelog` is whether the input may retract rows.
+    fn resolve(&self, changelog: bool, catalog: &Catalog, graph: &Graph) -> Result<Resolved, PlannerError> {
+        let name = match &self.target {
+            Target::Stdout => {
+                let schema = self.inputs.first().map(|input| input.schema.clone()).unwrap_or_default();
+                let connector = SinkConnector::Stdout;
+                let sink = Sink { table: "stdout".into(), connector, format: None, changelog, keys: vec![] };
+                let (constraint, kept) = (Constraint::default(), vec![false; self.inputs.len()]);
+                return Ok(Resolved { sink, schema, with_op: changelog, constraint, kept, given: None });
+            }
+            Target::Table(name) => name,
+        };
+        let Some(table) = catalog.tables.get(name) else {
+            return Err(PlannerError::new(format!("table `{name}` is not declared"), self.span));
+        };
+        let unwritable =
+            table.columns.iter().find(|column| matches!(column.kind, ColumnKind::Metadata { virtual_: false, .. }));
+        if let Some(column) = unwritable {
+            let message = format!("table `{name}`: METADATA column `{}` cannot be written", column.field.name);
+            return Err(
+                PlannerError::new(message, table.span).hint("accepted: METADATA … VIRTUAL, which an INSERT leaves out")
+            );
+        }
+        let schema = table.sink_schema();
+        let mut given = Given::new(name, &table.options, &schema, &table.primary_key);
+        given.changelog = changelog;
+        // A format that cannot take a changelog is reported at the query, not at the table.
+        let ((connector, format), mut options) =
+            given.sample(ef_connectors::parse_sink).map_err(|error| match changelog && error.key == "format" {
+                true => PlannerError::new(error.message, self.span),
+                false => table.option_error(error),
+            })?;
+        let constraint = SourceCommon::parse(&mut options).map_err(|error| table.option_error(error))?.constraint;
+        options.finish().map_err(|error| table.option_error(error))?;
+        // A changelog format always gets the kind of the row.
+        let with_op = changelog || format.as_ref().is_some_and(Format::writes_changelog);
+        let keys = match connector.takes_changelog() {
+            Changelog::Refused if changelog => return Err(self.refused(name)),
+            Changelog::Refused | Changelog::Raw => Vec::new(),
+            Changelog::Upsert => table.primary_key.iter().filter_map(|key| schema.index_of(key)).collect(),
+        };
+        let kept = match changelog {
+            true => self.check_updates(name, &keys, &schema, catalog, graph)?,
+            false => vec![false; self.inputs.len()],
+        };
+        let sink = Sink { table: name.clone(), connector, format, changelog: with_op, keys };
+        Ok(Resolved { sink, schema, with_op, constraint, kept, given: Some(given) })
+    }
+
+    fn refused(&self, table: &str) -> PlannerError {
+        let message = format!("table `{table}` takes only inserted rows and this query updates rows");
+        PlannerError::new(message, self.span).hint(
+            "accepted: a GROUP BY on window_start and window_end, or no GROUP BY, whose rows are final; or a table that is \
+             kept by its PRIMARY KEY",
+        )
+    }
+
+    /// Checks that the sink's primary key identifies one row of the query. Returns, for each input, whether it must be
+    /// deduplicated first, which is the case for a Top-N whose row number is not part of the key.
+    fn check_updates(
+        &self,
+        table: &str,
+        keys: &[usize],
+        schema: &Schema,
+        catalog: &Catalog,
+        graph: &Graph,
+    ) -> Result<Vec<bool>, PlannerError> {
+        let primary_key = |table: &str| catalog.tables.get(table).map_or(Vec::new(), |table| table.primary_key.clone());
+        let mut kept = vec![false; self.inputs.len()];
+        for (input, kept) in self.inputs.iter().zip(&mut kept).filter(|(input, _)| input.changelog && !keys.is_empty())
+        {
+            for keyed in input.ports.iter().flat_map(|port| upsert::updated_by(graph, *port, &primary_key)) {
+                let lost = keyed.lost(keys);
+                if lost.is_empty() {
+                    continue;
+                }
+                if keyed.loses_only_places(keys) {
+                    *kept = true;
+                    continue;
+                }
+                let primary: Vec<&str> = keys.iter().map(|key| schema.fields[*key].name.as_str()).collect();
+                let message = format!(
+                    "the query updates rows by {}, which the PRIMARY KEY ({}) of table `{table}` does not tell apart",
+                    lost.join(", "),
+                    primary.join(", ")
+                );
+                return Err(PlannerError::new(message, self.span)
+                    .hint("accepted: a PRIMARY KEY with all columns of the GROUP BY, or of the key of the changelog that is read"));
+            }
+        }
+        Ok(kept)
+    }
+}

@@ -1,0 +1,32 @@
+//! Lowers UNNEST to an operator whose input has the forwarded columns, followed by the array.
+
+use super::rel::Rel;
+use super::{Lowering, fields};
+use crate::logical::unnest::UnnestNode;
+use crate::text::error::PlannerError;
+use ef_proto::plan::{OperatorKind, Unnest};
+use ef_proto::schema::Schema;
+
+impl Lowering<'_> {
+    pub fn unnest(&mut self, node: &UnnestNode) -> Result<Rel, PlannerError> {
+        let mut rel = self.plan(&node.input)?;
+        // Stop carrying columns for late rows, or a late row would be written once per item.
+        rel.carry = None;
+        rel.make(&mut self.graph)?;
+        let column = node.passed();
+        let names = fields(&node.schema);
+        let mut columns = rel.base.fields[..column].to_vec();
+        columns.extend_from_slice(&names[column..]);
+        let schema = Schema::new(columns);
+        let (outer, numbered, changelog) = (node.outer, node.numbered, rel.changelog);
+        let kind = OperatorKind::Unnest(Unnest { column, outer, numbered, changelog });
+        let port = self.graph.add(kind, vec![rel.ports], schema.clone(), changelog);
+        let mut out = Rel::of(vec![port], schema, changelog);
+        out.roles[..column].copy_from_slice(&rel.roles[..column]);
+        out.windowing = rel.windowing;
+        out.inserts = rel.inserts;
+        out.columns = (0..names.len()).map(|i| out.base.column(i)).collect();
+        out.names = names;
+        Ok(out)
+    }
+}

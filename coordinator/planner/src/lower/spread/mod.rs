@@ -1,0 +1,232 @@
+//! The number of subtasks of each operator, the exchanges between them, and two-phase window aggregates where these
+//! reduce the exchanged rows.
+//!
+//! Operators run with the job's parallelism or their own override, except where all rows must meet (aggregates without
+//! keys, standard output). An operator that only follows its input has as many subtasks as its input. A changelog is
+//! never distributed round robin, so that the updates of a key keep their order.
+
+use super::config::Settings;
+use super::graph::{Graph, Node, NodeId, Port, id, phases, upsert};
+use super::relation::values::TABLE;
+use crate::text::error::{PlannerError, Span};
+use ef_proto::connector::{SinkConnector, SourceConnector};
+use ef_proto::ids::OperatorId;
+use ef_proto::place::Constraint;
+use ef_proto::plan::{Edge, Exchange, Operator, OperatorKind, Output, Phase, Rows, WindowAggregate};
+use std::collections::BTreeMap;
+
+/// Returns the operators in topological order, and the edges between them. `ids` and `constraints` have one entry per
+/// node. `overrides` sets the parallelism of individual operators; an impossible override is an error.
+pub fn spread(
+    graph: &Graph,
+    ids: &[OperatorId],
+    constraints: &[Constraint],
+    settings: &Settings,
+    overrides: &BTreeMap<OperatorId, u32>,
+) -> Result<(Vec<Operator>, Vec<Edge>), PlannerError> {
+    let (operators, edges, subtasks, shared) = (vec![], vec![], vec![], shared(graph));
+    let mut spread = Spread { graph, ids, constraints, settings, overrides, operators, edges, subtasks, shared };
+    spread.check_known()?;
+    for node in 0..graph.nodes.len() {
+        spread.node(NodeId(node))?;
+    }
+    Ok((spread.operators, spread.edges))
+}
+
+struct Spread<'a> {
+    graph: &'a Graph,
+    ids: &'a [OperatorId],
+    constraints: &'a [Constraint],
+    settings: &'a Settings,
+    overrides: &'a BTreeMap<OperatorId, u32>,
+    operators: Vec<Operator>,
+    edges: Vec<Edge>,
+    /// The number of subtasks of each node so far.
+    subtasks: Vec<u32>,
+    /// For each node, whether it only feeds the broadcast side of a join, and so runs as a single subtask.
+    shared: Vec<bool>,
+}
+
+/// Finds the nodes that only feed the broadcast side of a join. They run as one subtask each, which keeps the rows in
+/// order, so that the last row of a key wins.
+fn shared(graph: &Graph) -> Vec<bool> {
+    let mut found = vec![None; graph.nodes.len()];
+    for (index, node) in graph.nodes.iter().enumerate().rev() {
+        let is_shared = found[index] == Some(true);
+        for (input, ports) in node.inputs.iter().enumerate() {
+            for port in ports {
+                let before = found[port.node.0].unwrap_or(true);
+                found[port.node.0] = Some(before && (is_shared || node.kind.shared_input() == Some(input)));
+            }
+        }
+    }
+    found.into_iter().map(|shared| shared == Some(true)).collect()
+}
+
+impl Spread<'_> {
+    fn node(&mut self, NodeId(index): NodeId) -> Result<(), PlannerError> {
+        let graph = self.graph;
+        let node = &graph.nodes[index];
+        let fed = node.inputs.iter().flatten().map(|port| self.subtasks[port.node.0]).max().unwrap_or(1);
+        let parallelism = self.parallelism(index, fed)?;
+        self.subtasks.push(parallelism);
+        let id = self.ids[index];
+        if let OperatorKind::WindowAggregate(aggregate) = &node.kind
+            && fed > 1
+            && phases::splits(aggregate)
+        {
+            self.two_phases(index, aggregate, fed, parallelism);
+            return Ok(());
+        }
+        let constraint = self.constraints[index].clone();
+        self.operators.push(Operator {
+            id,
+            name: node.label(),
+            kind: node.kind.clone(),
+            parallelism,
+            schema: node.schema.clone(),
+            constraint,
+        });
+        for (input, needs) in node.kind.about().facts().inputs.into_iter().enumerate() {
+            let rows = match &node.kind {
+                OperatorKind::Sink(sink) if !sink.keys.is_empty() && !self.stays(node, &sink.keys, parallelism) => {
+                    Rows::ByKey(sink.keys.clone())
+                }
+                _ => needs.rows,
+            };
+            node.inputs[input].iter().for_each(|port| self.connect(*port, id, input, parallelism, &rows));
+        }
+        Ok(())
+    }
+
+    /// Whether the sink's only input is already partitioned by the sink's keys, so that no exchange is needed.
+    fn stays(&self, sink: &Node, keys: &[usize], parallelism: u32) -> bool {
+        let [port] = sink.inputs[0].as_slice() else { return false };
+        let unmoved = |node: &NodeId| self.subtasks[node.0] == parallelism;
+        match upsert::origins(self.graph, *port).unwrap_or_default().as_slice() {
+            [keyed] => keyed.is_dealt_by(keys) && keyed.path.iter().all(unmoved),
+            _ => false,
+        }
+    }
+
+    fn parallelism(&self, index: usize, fed: u32) -> Result<u32, PlannerError> {
+        let (node, id) = (&self.graph.nodes[index], self.ids[index]);
+        let lone = lone(&node.kind);
+        let usual = match &node.kind {
+            _ if lone.is_some() || self.shared[index] => 1,
+            kind if follows(kind) => fed,
+            _ => self.settings.parallelism,
+        };
+        let Some(&wanted) = self.overrides.get(&id) else { return Ok(usual) };
+        let max = u32::from(self.settings.max_parallelism);
+        let splits_updates = wanted != 1
+            && wanted != fed
+            && follows(&node.kind)
+            && !matches!(&node.kind, OperatorKind::Sink(sink) if !sink.keys.is_empty())
+            && node.inputs.iter().flatten().any(|port| self.is_changelog(*port));
+        let (why, accepted) = match lone {
+            _ if !(1..=max).contains(&wanted) => (format!("there are {max} key groups"), format!("1 to {max}")),
+            Some(why) if wanted != 1 => (why.to_string(), "1".to_string()),
+            None if splits_updates => {
+                let why = format!("it reads updates, which keep their order only in the {fed} subtasks of its input");
+                (why, format!("1 or {fed}"))
+            }
+            _ => return Ok(wanted),
+        };
+        let name = node.label();
+        let message = format!("operator {name} ({id}) cannot have a parallelism of {wanted}: {why}");
+        Err(PlannerError::new(message, Span::UNKNOWN).hint(format!("accepted: {accepted}")))
+    }
+
+    /// Checks that each override refers to an operator whose parallelism can be set.
+    fn check_known(&self) -> Result<(), PlannerError> {
+        let Some(id) = self.overrides.keys().find(|id| !self.ids.contains(id)) else { return Ok(()) };
+        let nodes = || self.graph.nodes.iter().zip(self.ids);
+        let local = nodes().find(|(_, owner)| local_phase(**owner) == *id);
+        if let Some((node, owner)) = local {
+            let name = node.label();
+            let message = format!("operator {id} is the local phase of {name}, and has as many subtasks as its input");
+            return Err(
+                PlannerError::new(message, Span::UNKNOWN).hint(format!("accepted: {owner} itself, or its input"))
+            );
+        }
+        let known: Vec<String> = nodes().map(|(node, id)| format!("{id} {}", node.label())).collect();
+        Err(PlannerError::new(format!("operator {id} does not exist"), Span::UNKNOWN)
+            .hint(format!("there are: {}", known.join(", "))))
+    }
+
+    fn is_changelog(&self, port: Port) -> bool {
+        self.graph.nodes[port.node.0].changelog && port.output == Output::Main
+    }
+
+    fn connect(&mut self, port: Port, to: OperatorId, input: usize, parallelism: u32, rows: &Rows) {
+        let changelog = self.is_changelog(port);
+        let exchange = exchange(self.subtasks[port.node.0], parallelism, rows, changelog);
+        self.edges.push(Edge { from: self.ids[port.node.0], output: port.output, to, input, exchange, changelog });
+    }
+
+    /// Splits a window aggregate into a local phase in the input's subtasks and a global phase partitioned by key.
+    fn two_phases(&mut self, index: usize, aggregate: &WindowAggregate, fed: u32, parallelism: u32) {
+        let (id, node): (OperatorId, &Node) = (self.ids[index], &self.graph.nodes[index]);
+        let (kind, schema, global) = phases::split(aggregate, &node.schema, Phase::Local);
+        let local = local_phase(id);
+        let constraint = self.constraints[index].clone();
+        self.operators.push(Operator {
+            id: local,
+            name: kind.about().label(&schema),
+            kind,
+            parallelism: fed,
+            schema,
+            constraint: constraint.clone(),
+        });
+        for port in &node.inputs[0] {
+            self.connect(*port, local, 0, fed, &Rows::Any);
+        }
+        let name = global.about().label(&node.schema);
+        self.operators.push(Operator { id, name, kind: global, parallelism, schema: node.schema.clone(), constraint });
+        let keys = Rows::ByKey((0..aggregate.keys.len()).collect());
+        let exchange = exchange(fed, parallelism, &keys, false);
+        self.edges.push(Edge { from: local, output: Output::Main, to: id, input: 0, exchange, changelog: false });
+    }
+}
+
+fn local_phase(of: OperatorId) -> OperatorId {
+    id::derived(of, "local phase")
+}
+
+/// The reason why an operator must have exactly one subtask, if it must.
+fn lone(kind: &OperatorKind) -> Option<&'static str> {
+    match kind {
+        OperatorKind::Sink(sink) if sink.connector == SinkConnector::Stdout => {
+            Some("standard output is written by one subtask")
+        }
+        OperatorKind::Sink(sink) if matches!(sink.connector, SinkConnector::Bridge(_)) => {
+            Some("a site sends one stream, in order")
+        }
+        OperatorKind::Source(source) if matches!(source.connector, SourceConnector::Bridge(_)) => {
+            Some("one subtask listens for all sites")
+        }
+        OperatorKind::Source(source) if source.table == TABLE => Some("its rows are literals in the SQL"),
+        kind if kind.about().facts().inputs.iter().any(|input| input.rows == Rows::ByKey(vec![])) => {
+            Some("without keys all rows meet in one subtask")
+        }
+        _ => None,
+    }
+}
+
+/// Whether the operator inherits the parallelism of its input.
+fn follows(kind: &OperatorKind) -> bool {
+    let inputs = kind.about().facts().inputs;
+    !inputs.is_empty() && !inputs.iter().any(|input| matches!(input.rows, Rows::ByKey(_)))
+}
+
+fn exchange(from: u32, to: u32, rows: &Rows, changelog: bool) -> Exchange {
+    match rows {
+        Rows::All => Exchange::Broadcast,
+        Rows::ByKey(keys) if to > 1 => Exchange::Hash(keys.clone()),
+        Rows::Any if from == to => Exchange::Forward,
+        _ if from == 1 && to == 1 => Exchange::Forward,
+        _ if to == 1 || changelog => Exchange::Gather,
+        _ => Exchange::Rebalance,
+    }
+}

@@ -1,0 +1,79 @@
+//! Tests that operator ids, which identify state, stay stable. `testdata/ids.txt` records the first release's ids with
+//! their queries.
+
+use super::is_golden;
+use crate::contract::edition::Edition;
+use crate::contract::options::PlanOptions;
+use crate::plan;
+use crate::tests::{AnyModel, planned};
+use ef_proto::plan::text as explained;
+use std::collections::BTreeMap;
+
+struct Sample<'a> {
+    tables: &'a str,
+    query: &'a str,
+    /// The id and the name of each operator that may have state.
+    operators: Vec<&'a str>,
+    /// `corrected` if a later edition gives the query other operators; `newer` if the first edition had others.
+    mark: &'a str,
+}
+
+/// Parses `text`: sections separated by empty lines, of which the first declares the tables.
+fn samples(text: &str) -> Vec<Sample<'_>> {
+    let (tables, samples) = text.split_once("\n\n").expect("tables, then queries");
+    let read = |sample| {
+        let (query, operators) = str::split_once(sample, ";\n  ").expect("a query, then its operators");
+        let marked = query.strip_prefix("-- ").and_then(|query| query.split_once('\n'));
+        let (mark, query) = marked.unwrap_or(("", query));
+        Sample { tables, query, operators: operators.lines().map(str::trim).collect(), mark }
+    };
+    samples.split("\n\n").map(read).collect()
+}
+
+fn text() -> String {
+    let path = format!("{}/src/lower/testdata/ids.txt", env!("CARGO_MANIFEST_DIR"));
+    std::fs::read_to_string(path).expect("the samples are there")
+}
+
+impl Sample<'_> {
+    /// The operators whose state is not found in this edition, or why it has no plan.
+    fn lost(&self, edition: Edition) -> Option<String> {
+        let options = PlanOptions { name: "test".into(), edition, ..PlanOptions::default() };
+        let sql = format!("{}\n{};", self.tables, self.query);
+        let plan = match plan(&sql, &BTreeMap::new(), options, &AnyModel) {
+            Ok(plan) => plan,
+            Err(error) => return Some(format!("{}: {error}", self.query)),
+        };
+        let has = |id: &str| plan.operators.iter().any(|operator| operator.id.to_string() == id);
+        let lost = self.operators.iter().filter(|operator| !has(operator.split(' ').next().unwrap_or_default()));
+        let lost: Vec<&str> = lost.copied().collect();
+        (!lost.is_empty()).then(|| format!("{}\n  {}", self.query, lost.join("\n  ")))
+    }
+}
+
+/// The file records ids of existing state. If this test fails, add a new edition; do not change the recorded id.
+#[test]
+fn ids_of_the_first_edition_never_change() {
+    let text = text();
+    let samples = samples(&text).into_iter().filter(|sample| sample.mark != "newer");
+    let wrong: Vec<String> = samples.filter_map(|sample| sample.lost(Edition::First)).collect();
+    assert!(wrong.is_empty(), "{} lose their state:\n{}", wrong.len(), wrong.join("\n"));
+}
+
+#[test]
+fn newest_edition_keeps_the_ids_of_all_that_it_does_not_correct() {
+    let text = text();
+    for sample in samples(&text) {
+        let lost = sample.lost(Edition::default());
+        assert_eq!(lost.is_some(), sample.mark == "corrected", "{}: {lost:?}", sample.query);
+    }
+}
+
+#[test]
+fn plans_of_all_operator_kinds_match_golden_file() {
+    let ids = text();
+    let kept = samples(&ids).into_iter().filter(|sample| sample.mark != "corrected");
+    let plan =
+        |Sample { tables, query, .. }| format!("{query};\n{}", explained(&planned(&format!("{tables}\n{query};"), 4)));
+    is_golden("plans", &kept.map(plan).collect::<Vec<_>>().join("\n"));
+}

@@ -1,0 +1,190 @@
+//! Rejects syntax that parses but is not supported, naming the construct and its position, before anything is rewritten.
+
+use super::named::unknown;
+use crate::functions::LIBRARY;
+use crate::functions::names::is_aggregate;
+use crate::logical::time::no_order;
+use crate::statement::table_functions::TABLE_FUNCTIONS;
+use crate::text::build::number;
+use crate::text::error::PlannerError;
+use crate::text::token::{span, unsupported};
+use datafusion_sql::sqlparser::ast::{
+    Distinct, Expr, Fetch, Function, FunctionArguments, GroupByExpr, JoinOperator, LimitClause, OrderBy, OrderByExpr,
+    OrderByKind, Query, Select, SetExpr, SetOperator, SetQuantifier, Spanned, WindowSpec, WindowType,
+};
+
+/// Checks a query. `is_whole` is true for a top-level query, false for a subquery.
+pub fn query(query: &Query, is_whole: bool) -> Result<(), PlannerError> {
+    let at = query.body.span();
+    if let Some(with) = &query.with
+        && with.recursive
+    {
+        return Err(unsupported("WITH RECURSIVE", with.span(), "accepted: WITH name AS (SELECT …)"));
+    }
+    // Allow ordering by a column for now: it may turn out to be a time attribute.
+    let is_column = |by: &OrderByExpr| matches!(by.expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_));
+    let is_by_column = |order: &&OrderBy| match &order.kind {
+        OrderByKind::Expressions(by) => by.first().is_some_and(|by| is_column(by) && by.options.asc != Some(false)),
+        OrderByKind::All(_) => false,
+    };
+    let may_be_time = |order: &&OrderBy| is_whole && is_by_column(order);
+    if let Some(order) = query.order_by.as_ref().filter(|order| query.limit_clause.is_none() && !may_be_time(order)) {
+        return Err(no_order(span(order.span())));
+    }
+    if let Some(limit) = &query.limit_clause
+        && !matches!(limit, LimitClause::LimitOffset { limit: Some(_), limit_by, .. } if limit_by.is_empty())
+    {
+        return Err(unsupported("this LIMIT", limit.span(), "accepted: LIMIT n, LIMIT n OFFSET m"));
+    }
+    if query.fetch.is_some() {
+        return Err(unsupported("this FETCH", at, "accepted: FETCH FIRST n ROWS ONLY, without a LIMIT"));
+    }
+    if !query.locks.is_empty()
+        || query.for_clause.is_some()
+        || query.settings.is_some()
+        || !query.pipe_operators.is_empty()
+    {
+        return Err(unsupported("a clause after this query", at, ""));
+    }
+    set(&query.body)
+}
+
+/// Replaces `FETCH FIRST n ROWS ONLY` by `LIMIT n`.
+pub fn fetch(query: &mut Query) {
+    let Some(Fetch { with_ties: false, percent: false, quantity }) = &query.fetch else { return };
+    let rows = quantity.clone().unwrap_or_else(|| number(1));
+    match &mut query.limit_clause {
+        Some(LimitClause::LimitOffset { limit: limit @ None, .. }) => *limit = Some(rows),
+        Some(_) => return,
+        none => *none = Some(LimitClause::LimitOffset { limit: Some(rows), offset: None, limit_by: vec![] }),
+    }
+    query.fetch = None;
+}
+
+fn set(body: &SetExpr) -> Result<(), PlannerError> {
+    match body {
+        SetExpr::SetOperation { op, set_quantifier, left, right } => {
+            use SetQuantifier::{AllByName, ByName, DistinctByName};
+            if *op == SetOperator::Union && matches!(set_quantifier, ByName | AllByName | DistinctByName) {
+                return Err(unsupported(
+                    "UNION BY NAME",
+                    right.span(),
+                    "accepted: UNION ALL, UNION, INTERSECT, EXCEPT",
+                ));
+            }
+            set(left)?;
+            set(right)
+        }
+        SetExpr::Select(_) | SetExpr::Query(_) | SetExpr::Values(_) => Ok(()),
+        other => Err(unsupported("this form of query", other.span(), "accepted: SELECT, VALUES, UNION ALL")),
+    }
+}
+
+pub fn select(select: &mut Select) -> Result<(), PlannerError> {
+    let at = select.select_token.0.span;
+    if let Some(Distinct::On(_)) = &select.distinct {
+        return Err(unsupported("DISTINCT ON", at, "accepted: SELECT DISTINCT"));
+    }
+    if let GroupByExpr::All(_) = &select.group_by {
+        return Err(unsupported("GROUP BY ALL", at, "accepted: GROUP BY column, …"));
+    }
+    if let GroupByExpr::Expressions(_, modifiers) = &select.group_by
+        && !modifiers.is_empty()
+    {
+        return Err(unsupported("a modifier of GROUP BY", select.group_by.span(), "accepted: GROUP BY column, …"));
+    }
+    if let Some(qualify) = &select.qualify {
+        return Err(unsupported("QUALIFY", qualify.span(), OVER_HINT));
+    }
+    let odd = [
+        ("TOP", select.top.is_some()),
+        ("SELECT INTO", select.into.is_some()),
+        ("LATERAL VIEW", !select.lateral_views.is_empty()),
+        ("PREWHERE", select.prewhere.is_some()),
+        ("CONNECT BY", !select.connect_by.is_empty()),
+        ("CLUSTER BY", !select.cluster_by.is_empty()),
+        ("DISTRIBUTE BY", !select.distribute_by.is_empty()),
+        ("SORT BY", !select.sort_by.is_empty()),
+    ];
+    if let Some((what, _)) = odd.iter().find(|(_, found)| *found) {
+        return Err(unsupported(what, at, ""));
+    }
+    if select.from.len() > FROM_MAX {
+        return Err(unsupported(format!("a FROM with more than {FROM_MAX} tables"), at, ""));
+    }
+    for table in &select.from {
+        for join in &table.joins {
+            let what = match &join.join_operator {
+                JoinOperator::AsOf { .. } => "ASOF JOIN",
+                JoinOperator::CrossApply | JoinOperator::OuterApply => "APPLY",
+                JoinOperator::ArrayJoin | JoinOperator::LeftArrayJoin | JoinOperator::InnerArrayJoin => "ARRAY JOIN",
+                JoinOperator::StraightJoin(_) => "STRAIGHT_JOIN",
+                _ => continue,
+            };
+            return Err(unsupported(what, join.relation.span(), "accepted: JOIN, LEFT JOIN, RIGHT JOIN, FULL JOIN"));
+        }
+    }
+    Ok(())
+}
+
+/// Maximum number of tables in a FROM, because each adds a level of nested cross joins.
+const FROM_MAX: usize = 100;
+/// Functions that need an OVER.
+const WINDOWED: [&str; 4] = ["ROW_NUMBER", "RANK", "DENSE_RANK", "LAG"];
+const OVER_HINT: &str =
+    "accepted: aggregates, LAG, ROW_NUMBER, RANK and DENSE_RANK with OVER (PARTITION BY k ORDER BY ts)";
+
+/// Checks a call before its arguments are rewritten. `is_own` is whether the file declares a function of this name.
+pub fn function(function: &Function, scalar_only: bool, is_own: bool) -> Result<(), PlannerError> {
+    let at = function.span();
+    let name = function.name.to_string().to_uppercase();
+    match &function.over {
+        Some(WindowType::WindowSpec(WindowSpec { window_name: None, .. }))
+            if WINDOWED.contains(&name.as_str())
+                || matches!(name.as_str(), "LISTAGG" | "PERCENTILE")
+                || (name.starts_with("BITMAP_") || name.starts_with("ML_")) && is_aggregate(&name)
+                || LIBRARY.aggregates.contains_key(&name.to_lowercase()) => {}
+        Some(WindowType::WindowSpec(WindowSpec { window_name: Some(name), .. }) | WindowType::NamedWindow(name)) => {
+            return Err(unknown(name));
+        }
+        Some(WindowType::WindowSpec(_)) => {
+            return Err(unsupported(format!("the OVER window of {name}"), at, OVER_HINT));
+        }
+        None if WINDOWED.contains(&name.as_str()) => {
+            return Err(unsupported(
+                format!("{name} without OVER"),
+                at,
+                "accepted: … OVER (PARTITION BY k ORDER BY ts)",
+            ));
+        }
+        None => {}
+    }
+    if TABLE_FUNCTIONS.contains(&name.as_str()) && !is_own {
+        return Err(unsupported(
+            format!("{name} outside FROM"),
+            at,
+            "accepted: FROM TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), …))",
+        ));
+    }
+    if let "TUMBLE_START" | "TUMBLE_END" | "HOP_START" | "HOP_END" | "SESSION_START" | "SESSION_END"
+    | "TUMBLE_ROWTIME" = name.as_str()
+    {
+        return Err(unsupported(
+            name,
+            at,
+            "accepted: the columns window_start, window_end and window_time of TABLE(TUMBLE(…))",
+        ));
+    }
+    if !function.within_group.is_empty() {
+        return Err(unsupported("WITHIN GROUP", at, ""));
+    }
+    if let FunctionArguments::List(list) = &function.args
+        && !list.clauses.is_empty()
+    {
+        return Err(unsupported(format!("a clause inside {name}(…)"), at, ""));
+    }
+    if scalar_only && is_aggregate(&name) {
+        return Err(PlannerError::new(format!("the aggregate {name} in a column definition"), span(at)));
+    }
+    Ok(())
+}

@@ -1,0 +1,74 @@
+//! `WINDOW w AS (…)`: replaces each `OVER w` by the definition.
+
+use crate::text::error::PlannerError;
+use crate::text::token::span;
+use datafusion_sql::sqlparser::ast::{
+    Expr, Ident, NamedWindowDefinition, NamedWindowExpr, Select, VisitMut, VisitorMut, WindowSpec, WindowType,
+};
+use std::collections::HashMap;
+use std::ops::ControlFlow;
+
+pub fn replace(select: &mut Select) -> Result<(), PlannerError> {
+    let mut windows = Windows::default();
+    for NamedWindowDefinition(name, window) in std::mem::take(&mut select.named_window) {
+        let window = match window {
+            NamedWindowExpr::WindowSpec(mut window) => {
+                windows.complete(&mut window);
+                window
+            }
+            NamedWindowExpr::NamedWindow(other) => {
+                windows.0.get(&other.value).cloned().ok_or_else(|| unknown(&other))?
+            }
+        };
+        let twice = || PlannerError::new(format!("window `{}` is defined twice", name.value), span(name.span));
+        if windows.0.insert(name.value.clone(), window).is_some() {
+            return Err(twice());
+        }
+    }
+    if !windows.0.is_empty() {
+        let _ = VisitMut::visit(&mut select.projection, &mut windows);
+    }
+    Ok(())
+}
+
+pub fn unknown(name: &Ident) -> PlannerError {
+    PlannerError::new(format!("window `{}` does not exist", name.value), span(name.span))
+        .hint("accepted: the name of a window after WINDOW, in the same SELECT")
+}
+
+#[derive(Default)]
+struct Windows(HashMap<String, WindowSpec>);
+
+impl Windows {
+    /// Completes a window such as `w ROWS 2 PRECEDING` with the missing clauses from `w`.
+    fn complete(&self, window: &mut WindowSpec) {
+        let Some(base) = window.window_name.as_ref().and_then(|name| self.0.get(&name.value)) else { return };
+        window.window_name = None;
+        if window.partition_by.is_empty() {
+            window.partition_by = base.partition_by.clone();
+        }
+        if window.order_by.is_empty() {
+            window.order_by = base.order_by.clone();
+        }
+        window.window_frame = window.window_frame.take().or_else(|| base.window_frame.clone());
+    }
+}
+
+/// Replaces references to known windows. Unknown names are left alone, since they may belong to a subquery.
+impl VisitorMut for Windows {
+    type Break = ();
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        let Expr::Function(function) = expr else { return ControlFlow::Continue(()) };
+        match &mut function.over {
+            Some(WindowType::NamedWindow(name)) => {
+                if let Some(window) = self.0.get(&name.value) {
+                    function.over = Some(WindowType::WindowSpec(window.clone()));
+                }
+            }
+            Some(WindowType::WindowSpec(window)) => self.complete(window),
+            None => {}
+        }
+        ControlFlow::Continue(())
+    }
+}

@@ -1,0 +1,48 @@
+//! The parsed clauses of a MATCH_RECOGNIZE.
+
+use crate::logical::pattern::Read;
+use datafusion_sql::sqlparser::ast::{Expr, Ident};
+use ef_proto::plan::Skip;
+
+/// The prefix of the columns that represent items (values read from a match). The item's number follows it.
+pub const ITEM: &str = "__ef_item_";
+
+#[derive(Clone, Debug)]
+pub struct Recognize {
+    pub partition_by: Vec<Ident>,
+    pub order_by: Ident,
+    /// The order of rows with equal times.
+    pub ties: Vec<Tie>,
+    pub variables: Vec<Variable>,
+    pub items: Vec<Item>,
+    pub measures: Vec<(Expr, Ident)>,
+    pub skip: Skip,
+    pub skip_variable: Option<usize>,
+    pub within_ms: Option<u64>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Tie {
+    pub column: Ident,
+    pub descending: bool,
+    pub nulls_first: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct Variable {
+    pub name: String,
+    pub least: u32,
+    pub most: Option<u32>,
+    pub greedy: bool,
+    /// The DEFINE condition, as an expression over the items.
+    pub condition: Option<Expr>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Item {
+    /// The variable whose rows are read. None: all rows of the match.
+    pub variable: Option<usize>,
+    pub read: Read,
+    /// An expression over the columns of the table, or the call of an aggregate.
+    pub expr: Expr,
+}

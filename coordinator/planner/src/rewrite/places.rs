@@ -1,0 +1,35 @@
+//! SQL positions of the names in a query. DataFusion's errors contain the names, but not their positions.
+
+use crate::text::diagnose::from_datafusion;
+use crate::text::error::{PlannerError, Span};
+use datafusion_common::DataFusionError;
+use std::collections::HashMap;
+
+/// The SQL positions of the tables, functions and fields that a query names.
+#[derive(Debug, Default)]
+pub struct Places {
+    pub tables: HashMap<String, Span>,
+    /// Field names, which follow a dot.
+    pub fields: HashMap<String, Span>,
+    /// Calls by upper-case function name; None if the function is called more than once.
+    pub functions: HashMap<String, Option<Span>>,
+    /// The ORDER BY of the top-level query.
+    pub order: Span,
+}
+
+impl Places {
+    pub fn table(&self, name: &str) -> Span {
+        self.tables.get(name).copied().unwrap_or(Span::UNKNOWN)
+    }
+
+    /// Converts a DataFusion error, positioned at the field or the only call that its message names, or else at the statement.
+    pub fn error(&self, error: DataFusionError, statement: Span) -> PlannerError {
+        let error = from_datafusion(error, Span::UNKNOWN);
+        let message = error.message.to_uppercase();
+        let mut words = message.split(|c: char| !c.is_alphanumeric() && c != '_');
+        let call = words.find_map(|word| self.functions.get(word)).copied().flatten();
+        let field = error.message.split_once("no field `").and_then(|(_, rest)| rest.split_once('`'));
+        let field = field.and_then(|(name, _)| self.fields.get(name)).copied();
+        error.or_at(field.or(call).unwrap_or(statement))
+    }
+}

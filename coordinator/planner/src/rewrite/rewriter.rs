@@ -1,0 +1,38 @@
+//! The state of the rewrite of one query.
+
+use super::places::Places;
+use super::table_call::{TableCall, named};
+use crate::logical::udf::Functions;
+use crate::statement::ttl::Ttls;
+use crate::text::error::PlannerError;
+use datafusion_sql::sqlparser::ast::{TableAlias, TableFactor, VisitMut, VisitorMut};
+
+#[derive(Default)]
+pub struct Rewriter {
+    pub calls: Vec<TableCall>,
+    pub places: Places,
+    pub scalar_only: bool,
+    pub own: Functions,
+    pub ttls: Ttls,
+    /// Whether the visitor has entered the top-level query, so that further queries are subqueries.
+    pub is_inside: bool,
+    /// Output column names of the enclosing SELECTs. None: the column keeps its name.
+    pub names: Vec<Vec<Option<String>>>,
+}
+
+impl Rewriter {
+    /// Records a table function call and returns the placeholder table that refers to it.
+    pub fn replace(&mut self, call: TableCall, alias: Option<TableAlias>) -> TableFactor {
+        let name = TableCall::reference(self.calls.len());
+        self.calls.push(call);
+        named(name, alias)
+    }
+}
+
+/// Walks `node` with a visitor that stops at its first error.
+pub fn visit(
+    node: &mut impl VisitMut,
+    visitor: &mut impl VisitorMut<Break = Box<PlannerError>>,
+) -> Result<(), PlannerError> {
+    node.visit(visitor).break_value().map_or(Ok(()), |error| Err(*error))
+}

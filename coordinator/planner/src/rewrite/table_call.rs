@@ -1,0 +1,77 @@
+//! Calls in FROM that are extracted from the syntax tree and planned separately.
+
+use super::pattern::Recognize;
+use crate::text::error::Span;
+use datafusion_sql::sqlparser::ast::{Ident, ObjectName, ObjectNamePart, TableAlias, TableFactor};
+
+/// A table function or MATCH_RECOGNIZE in FROM, or a set operation. In the syntax tree it is replaced by a
+/// table with the name [`TableCall::reference`].
+#[derive(Clone, Debug)]
+pub struct TableCall {
+    /// The function's name in upper case.
+    pub function: String,
+    pub input: TableFactor,
+    /// The right side of a set operation.
+    pub other: Option<TableFactor>,
+    pub recognize: Option<Box<Recognize>>,
+    pub partition_by: Vec<Ident>,
+    /// The arguments after the table.
+    pub args: Vec<Argument>,
+    pub span: Span,
+}
+
+impl TableCall {
+    /// A call of `function` with the table `input` as its only argument.
+    pub fn new(function: &str, input: TableFactor, span: Span) -> TableCall {
+        let function = function.into();
+        TableCall { function, input, other: None, recognize: None, partition_by: vec![], args: vec![], span }
+    }
+
+    /// The name of the table that stands for the n-th call of a query.
+    pub fn reference(n: usize) -> ObjectName {
+        Ident::new(format!("{REFERENCE}{n}")).into()
+    }
+
+    pub fn by_reference(name: &ObjectName) -> Option<usize> {
+        match name.0.as_slice() {
+            [ObjectNamePart::Identifier(ident)] => ident.value.strip_prefix(REFERENCE)?.parse().ok(),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Argument {
+    /// The name of the parameter that the argument fills.
+    pub parameter: &'static str,
+    pub value: ArgumentValue,
+    pub span: Span,
+}
+
+#[derive(Clone, Debug)]
+pub enum ArgumentValue {
+    Descriptor(Vec<Ident>),
+    /// A numeric literal, or an INTERVAL in milliseconds.
+    Number(i64),
+    /// A MAP of strings.
+    Words(Vec<(String, String)>),
+    Text(String),
+    Model(String),
+}
+
+const REFERENCE: &str = "__ef_table_call_";
+
+pub fn named(name: ObjectName, alias: Option<TableAlias>) -> TableFactor {
+    TableFactor::Table {
+        name,
+        alias,
+        args: None,
+        with_hints: vec![],
+        version: None,
+        with_ordinality: false,
+        partitions: vec![],
+        json_path: None,
+        sample: None,
+        index_hints: vec![],
+    }
+}

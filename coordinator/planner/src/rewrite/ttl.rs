@@ -1,0 +1,42 @@
+//! The inputs that a STATE_TTL hint names.
+
+use crate::statement::ttl::Ttl;
+use crate::text::error::PlannerError;
+use crate::text::name;
+use datafusion_sql::sqlparser::ast::{Ident, ObjectNamePart, Select, TableAlias, TableFactor};
+
+/// The input of a query that a hint names, and its name in the query.
+pub fn input<'a>(select: &'a mut Select, ttl: &Ttl) -> Result<(&'a mut TableFactor, TableAlias), PlannerError> {
+    let tables = select.from.iter_mut();
+    let factors = tables.flat_map(|table| {
+        std::iter::once(&mut table.relation).chain(table.joins.iter_mut().map(|join| &mut join.relation))
+    });
+    let mut known = Vec::new();
+    for factor in factors {
+        let Some(alias) = alias(factor) else { continue };
+        if alias.name.value == ttl.input {
+            return Ok((factor, alias));
+        }
+        known.push(format!("'{}'", alias.name.value));
+    }
+    let error = PlannerError::new(format!("the hint STATE_TTL: the query reads no `{}`", ttl.input), ttl.span);
+    Err(error
+        .hint(format!("accepted: {}", if known.is_empty() { "a table of its FROM".into() } else { known.join(", ") })))
+}
+
+/// The name of a table or a subquery in the query.
+pub fn alias(factor: &TableFactor) -> Option<TableAlias> {
+    match factor {
+        TableFactor::Table { alias: Some(alias), .. } | TableFactor::Derived { alias: Some(alias), .. } => {
+            Some(alias.clone())
+        }
+        TableFactor::Table { name, args: None, .. } => {
+            let name = name.0.last().and_then(ObjectNamePart::as_ident)?;
+            // A table with an OPTIONS hint keeps its original name in the query.
+            let written = name::written_name(&name.value).unwrap_or(&name.value);
+            let name = Ident { value: written.into(), quote_style: Some('`'), span: name.span };
+            Some(TableAlias { explicit: false, name, columns: vec![], at: None })
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,55 @@
+//! Runs the planner's phases in order.
+
+use crate::bind::bind;
+use crate::contract::edition;
+use crate::contract::inspector::ModelInspector;
+use crate::contract::options::PlanOptions;
+use crate::contract::planned::Planned;
+use crate::logical::opaque;
+use crate::lower::{self, Lowered, config};
+use crate::text::error::PlannerError;
+use crate::text::limits;
+use ef_proto::plan::Plan;
+use std::collections::BTreeMap;
+
+/// Parses and binds a file and lowers it to the operator graph.
+pub fn plan(
+    sql: &str,
+    vars: &BTreeMap<String, String>,
+    options: PlanOptions,
+    models: &dyn ModelInspector,
+) -> Result<Plan, PlannerError> {
+    plan_with_notices(sql, vars, options, models).map(|(plan, _)| plan)
+}
+
+/// Like [`plan`], with a notice for each part of the file that is ignored.
+pub fn plan_with_notices(
+    sql: &str,
+    vars: &BTreeMap<String, String>,
+    options: PlanOptions,
+    models: &dyn ModelInspector,
+) -> Result<(Plan, Vec<String>), PlannerError> {
+    plan_part(sql, vars, options, models).map(|planned| (planned.plan, planned.notices))
+}
+
+/// Like [`plan`], for a job that may be divided among tiers ([`PlanOptions::cut`]).
+pub fn plan_part(
+    sql: &str,
+    vars: &BTreeMap<String, String>,
+    options: PlanOptions,
+    models: &dyn ModelInspector,
+) -> Result<Planned, PlannerError> {
+    // Strip the byte order mark that some editors write.
+    let sql = sql.strip_prefix('\u{feff}').unwrap_or(sql);
+    limits::on_deep_stack(|| {
+        edition::begin(options.edition);
+        let bound = bind(sql, vars, models)?;
+        let mut notices = config::notices(&bound.config);
+        notices.extend(bound.notices.iter().cloned());
+        notices.extend(bound.catalog.tables.values().filter_map(|table| table.notice()));
+        let Lowered { plan, tiers, bridges, meanings } =
+            lower::lower(bound, &options).map_err(|error| opaque::located(error, sql))?;
+        notices.extend(config::without_checkpoints(&plan));
+        Ok(Planned { plan, notices, tiers, bridges, is_corrected: edition::is_corrected(), meanings })
+    })
+}

@@ -1,0 +1,143 @@
+//! Flink's lexical rules, and the expressions that only Flink has.
+
+use super::{expression, json};
+use crate::contract::edition::{Edition, since};
+use crate::text::build::{call, string};
+use crate::text::token::span;
+use crate::text::types::{self, Fit};
+use datafusion_sql::sqlparser::ast::{self, CastKind, Expr, Ident};
+use datafusion_sql::sqlparser::dialect::{Dialect, Precedence};
+use datafusion_sql::sqlparser::keywords::Keyword;
+use datafusion_sql::sqlparser::parser::{Parser, ParserError};
+use datafusion_sql::sqlparser::tokenizer::Token;
+
+#[derive(Debug)]
+pub struct Flink;
+
+impl Dialect for Flink {
+    fn is_delimited_identifier_start(&self, ch: char) -> bool {
+        ch == '`'
+    }
+
+    fn is_identifier_start(&self, ch: char) -> bool {
+        ch.is_alphabetic() || ch == '_'
+    }
+
+    fn is_identifier_part(&self, ch: char) -> bool {
+        ch.is_alphanumeric() || ch == '_' || ch == '$'
+    }
+
+    /// These keywords need backticks to be used as names, as in Flink. Otherwise sqlparser would parse each malformed
+    /// call twice, as the special form and as a plain function, which takes exponential time for nested calls.
+    fn is_reserved_for_identifier(&self, keyword: Keyword) -> bool {
+        use Keyword::*;
+        matches!(
+            keyword,
+            ARRAY
+                | CASE
+                | CEIL
+                | CONVERT
+                | EXISTS
+                | EXTRACT
+                | FLOOR
+                | INTERVAL
+                | NOT
+                | OVERLAY
+                | POSITION
+                | SUBSTR
+                | SUBSTRING
+                | TRIM
+        )
+    }
+
+    fn supports_filter_during_aggregation(&self) -> bool {
+        true
+    }
+
+    fn supports_group_by_expr(&self) -> bool {
+        true
+    }
+
+    fn supports_named_fn_args_with_rarrow_operator(&self) -> bool {
+        true
+    }
+
+    fn supports_match_recognize(&self) -> bool {
+        true
+    }
+
+    fn supports_table_versioning(&self) -> bool {
+        true
+    }
+
+    fn supports_string_literal_concatenation(&self) -> bool {
+        false
+    }
+
+    fn allow_extract_custom(&self) -> bool {
+        true
+    }
+
+    fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+        let Token::Word(word) = &parser.peek_token_ref().token else { return None };
+        if word.quote_style.is_some() {
+            return None;
+        }
+        let followed_by = |token: &Token| &parser.peek_nth_token_ref(1).token == token;
+        match word.value.to_uppercase().as_str() {
+            "CAST" if followed_by(&Token::LParen) => Some(parse_cast(parser, CastKind::Cast)),
+            "TRY_CAST" if followed_by(&Token::LParen) => Some(parse_cast(parser, CastKind::TryCast)),
+            "MAP" if followed_by(&Token::LBracket) => Some(parse_map(parser)),
+            name if followed_by(&Token::LParen) && expression::WITH_CLAUSES.contains(&name) => {
+                Some(expression::json_function(parser))
+            }
+            _ if followed_by(&Token::LParen) => json::constructor(parser, self.prec_value(Precedence::Colon)),
+            _ => None,
+        }
+    }
+
+    fn parse_infix(&self, parser: &mut Parser, expr: &Expr, _precedence: u8) -> Option<Result<Expr, ParserError>> {
+        expression::infix(parser, expr, self.prec_value(Precedence::Between))
+    }
+}
+
+/// `CAST(expr AS type)` with Flink's types.
+fn parse_cast(parser: &mut Parser, kind: CastKind) -> Result<Expr, ParserError> {
+    let at = span(parser.next_token().span);
+    parser.expect_token(&Token::LParen)?;
+    let expr = parser.parse_expr()?;
+    parser.expect_keyword_is(Keyword::AS)?;
+    let null = matches!(&expr, Expr::Value(value) if value.value == ast::Value::Null);
+    let (ty, fit, digits) =
+        if null { (types::parse_type(parser)?.0, Fit::Any, None) } else { types::parse_cast_type(parser)? };
+    parser.expect_token(&Token::RParen)?;
+    let digits = digits.filter(|_| since(Edition::Second));
+    let data_type = types::written(&ty, digits, at);
+    let cast = Expr::Cast { kind, expr: Box::new(expr), data_type, array: false, format: None };
+    let number = |n: u64| Expr::Value(ast::Value::Number(n.to_string(), false).with_empty_span());
+    let cut = |cast: Expr, n: u64| call(Ident::new("SUBSTRING"), vec![cast, number(1), number(n)]);
+    Ok(match fit {
+        Fit::Any => cast,
+        // No string can be this long, so nothing needs to be truncated.
+        Fit::Most(n) if n >= i32::MAX as u64 => cast,
+        Fit::Most(n) => cut(cast, n),
+        Fit::Exactly(n) => call(Ident::new("RPAD"), vec![cut(cast, n), number(n), string(" ")]),
+        Fit::Digits(digits) => {
+            let unit = match digits {
+                0 => ast::DateTimeField::Second,
+                // Builtin::FloorTime accepts this unit besides Flink's.
+                digits => ast::DateTimeField::Custom(Ident::new(format!("SECOND({digits})"))),
+            };
+            Expr::Floor { expr: Box::new(cast), field: ast::CeilFloorKind::DateTimeField(unit) }
+        }
+    })
+}
+
+/// Parses `MAP[key, value, …]`.
+fn parse_map(parser: &mut Parser) -> Result<Expr, ParserError> {
+    let name = parser.next_token();
+    parser.expect_token(&Token::LBracket)?;
+    let items = parser.parse_comma_separated(Parser::parse_expr)?;
+    parser.expect_token(&Token::RBracket)?;
+    Ok(call(Ident::with_span(name.span, "MAP"), items))
+}

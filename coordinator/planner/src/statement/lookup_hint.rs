@@ -1,0 +1,122 @@
+//! `SELECT /*+ LOOKUP('table' = 'd', …) */ … JOIN d FOR SYSTEM_TIME AS OF o.proc_time …`: options for the lookups of one
+//! join. They correspond to options of the table, so the hint becomes an OPTIONS hint after the table's name.
+
+use super::pieces::Options;
+use crate::text::error::{PlannerError, Span};
+use crate::text::name::written_name;
+use crate::text::token::is_word;
+use datafusion_sql::sqlparser::tokenizer::{Location, Token, TokenWithSpan};
+use std::collections::BTreeMap;
+
+pub const LOOKUP: &str = "LOOKUP";
+
+const ACCEPTED: &str = "accepted: SELECT /*+ LOOKUP('table' = 't', 'capacity' = '100', 'timeout' = '10 s', \
+                        'retry-predicate' = 'lookup_miss', 'retry-strategy' = 'fixed_delay', 'fixed-delay' = '1 s', \
+                        'max-attempts' = '3') */";
+
+#[derive(Debug)]
+pub struct LookupHint {
+    /// The position of the hint's SELECT.
+    select: Location,
+    /// The name or the alias of the table.
+    table: String,
+    /// The table options that the hint sets.
+    values: BTreeMap<String, String>,
+    span: Span,
+}
+
+impl LookupHint {
+    pub fn parse(options: Options, select: Location, span: Span) -> Result<LookupHint, PlannerError> {
+        let refuse = |what: String| Err(PlannerError::new(format!("the hint LOOKUP: {what}"), span).hint(ACCEPTED));
+        let (mut table, mut values, mut retry) = (None, BTreeMap::new(), 0);
+        for (key, value) in options.values {
+            let (name, known) = match key.as_str() {
+                "table" => {
+                    table = Some(value);
+                    continue;
+                }
+                // Lookups are always asynchronous, and rows keep their order.
+                "async" => (None, Some(&["true", "false"][..])),
+                "output-mode" => (None, Some(&["ordered", "allow_unordered"][..])),
+                "capacity" => (Some("lookup.async.buffer-capacity"), None),
+                "timeout" => (Some("lookup.async.timeout"), None),
+                "retry-predicate" => (None, Some(&["lookup_miss"][..])),
+                "retry-strategy" => (None, Some(&["fixed_delay"][..])),
+                "fixed-delay" => (Some("lookup.missing.retry-delay"), None),
+                "max-attempts" => (Some("lookup.missing.max-retries"), None),
+                _ => return refuse(format!("'{key}' is not known")),
+            };
+            if known.is_some_and(|known| !known.contains(&value.to_ascii_lowercase().as_str())) {
+                return refuse(format!("'{key}' = '{value}' is not known"));
+            }
+            retry += usize::from(matches!(
+                key.as_str(),
+                "retry-predicate" | "retry-strategy" | "fixed-delay" | "max-attempts"
+            ));
+            values.extend(name.map(|name| (name.to_string(), value)));
+        }
+        let Some(table) = table else { return refuse("'table' is missing".into()) };
+        if !matches!(retry, 0 | 4) {
+            return refuse(
+                "'retry-predicate', 'retry-strategy', 'fixed-delay' and 'max-attempts' belong together".into(),
+            );
+        }
+        Ok(LookupHint { select, table, values, span })
+    }
+
+    /// Finds the hinted table. Returns the index of its name among the tokens, and the options to apply.
+    pub fn place(self, tokens: &[TokenWithSpan]) -> Result<(usize, Options), PlannerError> {
+        let select = tokens.iter().position(|token| token.span.start == self.select).unwrap_or(0);
+        let (mut open, mut known) = (0, Vec::new());
+        for (at, token) in tokens.iter().enumerate().skip(select + 1) {
+            match &token.token {
+                Token::LParen => open += 1,
+                Token::RParen if open == 0 => break,
+                Token::RParen => open -= 1,
+                Token::SemiColon => break,
+                _ if open > 0 => {}
+                _ if ["UNION", "EXCEPT", "INTERSECT"].iter().any(|word| is_word(token, word)) => break,
+                Token::Word(name) if is_looked_up(&tokens[at + 1..]) => {
+                    let name = written_name(&name.value).unwrap_or(&name.value);
+                    let alias = alias(&tokens[at + 5..]);
+                    if name == self.table || alias == Some(self.table.as_str()) {
+                        let places = self.values.keys().map(|key| (key.clone(), self.span)).collect();
+                        return Ok((at, Options { values: self.values, places }));
+                    }
+                    known.push(format!("'{}'", alias.unwrap_or(name)));
+                }
+                _ => {}
+            }
+        }
+        let error = PlannerError::new(format!("the hint LOOKUP: the query looks up no `{}`", self.table), self.span);
+        Err(match known.is_empty() {
+            true => error.hint("accepted: a table of JOIN t FOR SYSTEM_TIME AS OF o.proc_time"),
+            false => error.hint(format!("accepted: {}", known.join(", "))),
+        })
+    }
+}
+
+fn is_looked_up(behind: &[TokenWithSpan]) -> bool {
+    ["FOR", "SYSTEM_TIME", "AS", "OF"]
+        .iter()
+        .enumerate()
+        .all(|(i, word)| behind.get(i).is_some_and(|t| is_word(t, word)))
+}
+
+/// The alias after `o.proc_time`, with which `tokens` begin.
+fn alias(tokens: &[TokenWithSpan]) -> Option<&str> {
+    let mut at = 1;
+    while tokens.get(at)?.token == Token::Period {
+        at += 2;
+    }
+    at += usize::from(is_word(tokens.get(at)?, "AS"));
+    match &tokens.get(at)?.token {
+        Token::Word(name) if !is_word(&tokens[at], "ON") => Some(&name.value),
+        _ => None,
+    }
+}
+
+/// The error for a hint that does not follow a SELECT.
+pub fn behind_no_select(at: Span) -> PlannerError {
+    PlannerError::new("the hint LOOKUP does not follow a SELECT", at).hint(ACCEPTED)
+}

@@ -1,0 +1,180 @@
+//! The table functions, which take a table and are called only as `TABLE(…)` in FROM. Each has one entry with its name,
+//! parameters and result.
+
+use crate::text::interval;
+use ParameterKind::*;
+use datafusion_sql::sqlparser::ast::Expr;
+use ef_proto::plan::Window;
+
+pub type Parameter = (&'static str, ParameterKind);
+
+// The parameters of window functions.
+const DATA: Parameter = ("DATA", Table);
+const TIMECOL: Parameter = ("TIMECOL", Descriptor);
+const OFFSET: Parameter = ("OFFSET", OptionalNumber(interval::millis));
+const INTERVAL: ParameterKind = Number(interval::millis);
+
+// The parameters of the model functions.
+const INPUT: Parameter = ("INPUT", Table);
+const MODEL: Parameter = ("MODEL", Model);
+const ARGS: Parameter = ("ARGS", Descriptor);
+const CONFIG: Parameter = ("CONFIG", OptionalWords);
+
+pub struct TableFunction {
+    pub name: &'static str,
+    pub parameters: &'static [Parameter],
+    pub usage: &'static str,
+    pub gives: Gives,
+}
+
+/// The kind of result that a table function produces.
+#[derive(Clone, Copy)]
+pub enum Gives {
+    /// The input rows with their windows. The function builds the window from the intervals in parameter order; a
+    /// missing offset is 0.
+    Windows(fn([i64; 3]) -> Window),
+    Model(OfModel),
+    Changelog,
+    Resampled,
+    EventTime,
+}
+
+/// The functions whose names begin with `ML_`.
+#[derive(Clone, Copy)]
+pub enum OfModel {
+    Predict,
+    Learn,
+    Evaluate,
+    Drift,
+    Change,
+}
+
+/// Parses a literal as a number, or returns an error message.
+type Literal = fn(&Expr) -> Result<i64, String>;
+
+#[derive(Clone, Copy)]
+pub enum ParameterKind {
+    Table,
+    /// A table that may have a `PARTITION BY`.
+    KeyedTable,
+    Descriptor,
+    Number(Literal),
+    OptionalNumber(Literal),
+    OptionalDescriptor,
+    OptionalWords,
+    OptionalText,
+    Model,
+}
+
+impl ParameterKind {
+    pub const fn is_optional(self) -> bool {
+        matches!(self, OptionalNumber(_) | OptionalDescriptor | OptionalWords | OptionalText)
+    }
+}
+
+const ALL: &[TableFunction] = &[
+    TableFunction {
+        name: "TUMBLE",
+        parameters: &[DATA, TIMECOL, ("SIZE", INTERVAL), OFFSET],
+        usage: "accepted: TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '10' SECOND [, offset])",
+        gives: Gives::Windows(|[size_ms, offset_ms, _]| Window::Tumble { size_ms, offset_ms }),
+    },
+    TableFunction {
+        name: "HOP",
+        parameters: &[DATA, TIMECOL, ("SLIDE", INTERVAL), ("SIZE", INTERVAL), OFFSET],
+        usage: "accepted: HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '2' SECOND (slide), INTERVAL '10' SECOND (size) [, offset])",
+        gives: Gives::Windows(|[slide_ms, size_ms, offset_ms]| Window::Hop { size_ms, slide_ms, offset_ms }),
+    },
+    TableFunction {
+        name: "CUMULATE",
+        parameters: &[DATA, TIMECOL, ("STEP", INTERVAL), ("SIZE", INTERVAL), OFFSET],
+        usage: "accepted: CUMULATE(TABLE t, DESCRIPTOR(ts), INTERVAL '2' MINUTE (step), INTERVAL '10' MINUTE (size) [, offset])",
+        gives: Gives::Windows(|[step_ms, max_ms, offset_ms]| Window::Cumulate { max_ms, step_ms, offset_ms }),
+    },
+    TableFunction {
+        name: "SESSION",
+        parameters: &[("DATA", KeyedTable), TIMECOL, ("GAP", INTERVAL)],
+        usage: "accepted: SESSION(TABLE t PARTITION BY key, DESCRIPTOR(ts), INTERVAL '5' MINUTE (gap))",
+        gives: Gives::Windows(|[gap_ms, ..]| Window::Session { gap_ms }),
+    },
+    TableFunction {
+        name: "RESAMPLE",
+        parameters: &[
+            ("DATA", KeyedTable),
+            TIMECOL,
+            ("STEP", INTERVAL),
+            ("MAX_AGE", OptionalNumber(interval::millis)),
+            ("LINEAR", OptionalDescriptor),
+            ("FORGET_AFTER", OptionalNumber(interval::millis)),
+        ],
+        usage: "accepted: RESAMPLE(TABLE t PARTITION BY key, DESCRIPTOR(ts), INTERVAL '1' MINUTE [, max_age => INTERVAL '1' HOUR] \
+                [, linear => DESCRIPTOR(column, …)] [, forget_after => INTERVAL '7' DAY])",
+        gives: Gives::Resampled,
+    },
+    TableFunction {
+        name: "SET_EVENT_TIME",
+        parameters: &[DATA, TIMECOL, ("DELAY", INTERVAL)],
+        usage: "accepted: SET_EVENT_TIME(TABLE t, DESCRIPTOR(ts), INTERVAL '10' MINUTE (delay))",
+        gives: Gives::EventTime,
+    },
+    TableFunction {
+        name: "ML_PREDICT",
+        parameters: &[INPUT, MODEL, ARGS, CONFIG],
+        usage: "accepted: ML_PREDICT(TABLE t, MODEL m, DESCRIPTOR(column, …) [, MAP['split-key', 'device']])",
+        gives: Gives::Model(OfModel::Predict),
+    },
+    TableFunction {
+        name: "ML_LEARN",
+        // Both are optional: a single DESCRIPTOR, in either position, names the inputs.
+        parameters: &[("INPUT", KeyedTable), MODEL, ("LABEL", OptionalDescriptor), ("ARGS", OptionalDescriptor)],
+        usage: "accepted: ML_LEARN(TABLE t [PARTITION BY key], MODEL m, DESCRIPTOR(label), DESCRIPTOR(column, …))",
+        gives: Gives::Model(OfModel::Learn),
+    },
+    TableFunction {
+        name: "ML_EVALUATE",
+        parameters: &[INPUT, MODEL, ("LABEL", Descriptor), ARGS, ("TASK", OptionalText), CONFIG],
+        usage: "accepted: ML_EVALUATE(TABLE t, MODEL m, DESCRIPTOR(label), DESCRIPTOR(column, …) [, 'classification'])",
+        gives: Gives::Model(OfModel::Evaluate),
+    },
+    TableFunction {
+        name: "ML_DRIFT",
+        parameters: &[INPUT, MODEL, ARGS, ("SIZE", INTERVAL)],
+        usage: "accepted: ML_DRIFT(TABLE t, MODEL m, DESCRIPTOR(column, …), INTERVAL '1' HOUR)",
+        gives: Gives::Model(OfModel::Drift),
+    },
+    TableFunction {
+        name: "ML_CHANGE",
+        parameters: &[("INPUT", KeyedTable), ARGS, ("DETECTOR", OptionalText), CONFIG],
+        usage: "accepted: ML_CHANGE(TABLE t [PARTITION BY key], DESCRIPTOR(value) [, 'adwin'] [, MAP['delta', '0.002']])",
+        gives: Gives::Model(OfModel::Change),
+    },
+    TableFunction {
+        name: "TO_CHANGELOG",
+        parameters: &[("INPUT", Table), ("OP", OptionalDescriptor), ("OP_MAPPING", OptionalWords)],
+        usage: "accepted: TO_CHANGELOG(input => TABLE t [, op => DESCRIPTOR(op)] [, op_mapping => MAP['INSERT, UPDATE_AFTER', 'upsert']])",
+        gives: Gives::Changelog,
+    },
+    TableFunction {
+        name: "FROM_CHANGELOG",
+        parameters: &[("INPUT", Table), ("OP", OptionalDescriptor), ("OP_MAPPING", OptionalWords)],
+        usage: "accepted: FROM_CHANGELOG(input => TABLE t [, op => DESCRIPTOR(op)] [, op_mapping => MAP['c, r', 'INSERT', 'd', 'DELETE']])",
+        gives: Gives::Changelog,
+    },
+];
+
+/// The names of all table functions.
+pub const TABLE_FUNCTIONS: [&str; ALL.len()] = {
+    let mut names = [""; ALL.len()];
+    let mut at = 0;
+    while at < names.len() {
+        names[at] = ALL[at].name;
+        at += 1;
+    }
+    names
+};
+
+impl TableFunction {
+    pub fn of(name: &str) -> Option<&'static TableFunction> {
+        ALL.iter().find(|function| function.name == name)
+    }
+}
