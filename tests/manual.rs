@@ -313,8 +313,17 @@ const OF_OTHERS: [&str; 3] = ["Address already in use", "Connection refused", "N
 
 /// All source code in these folders, with string literals that continue on the next line joined.
 fn sources() -> String {
-    let packages =
-        ["client", "coordinator", "coordinator/planner", "proto", "proto/store", "proto/tls", "worker", "worker/columns", "worker/connectors"];
+    let packages = [
+        "client",
+        "coordinator",
+        "coordinator/planner",
+        "proto",
+        "proto/store",
+        "proto/tls",
+        "worker",
+        "worker/columns",
+        "worker/connectors",
+    ];
     let mut folders: Vec<_> = packages.map(|name| root().join(name).join("src")).into();
     let mut text = String::new();
     while let Some(folder) = folders.pop() {

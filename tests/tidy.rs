@@ -17,12 +17,13 @@ const PROTO: &[(&str, &[&str])] = &[
     ("model", &["keys"]),
     ("plan", &["model", "ids", "place", "schema", "keys", "function", "expr", "connector", "zone"]),
     ("error", &[]),
+    ("failure", &["error"]),
     ("job_state", &[]),
     ("features", &["error"]),
     ("zone", &["features"]),
     ("counters", &[]),
     ("losses", &["ids", "plan", "rpc", "counters"]),
-    ("standstill", &["ids", "place", "connector", "plan", "rpc", "losses", "counters"]),
+    ("standstill", &["ids", "place", "connector", "plan", "rpc", "losses", "counters", "error"]),
     ("checkpoint", &["model", "ids", "schema", "keys", "expr", "connector", "plan", "error", "wire"]),
     (
         "rpc",
@@ -80,7 +81,7 @@ const COORDINATOR: &[(&str, &[&str])] = &[
     ("log", &[]),
     ("raft", &["log"]),
     ("manifests", &[]),
-    ("insight", &[]),
+    ("insight", &["meta"]),
     ("leader", &["access", "audit", "insight", "meta", "planner", "scheduler", "log", "manifests"]),
     ("security", &["leader", "meta"]),
     ("workers", &["access", "leader"]),
@@ -371,8 +372,7 @@ fn phases_of_the_planner_use_only_those_before_them() {
 fn planner_files_have_no_dependency_cycle() {
     let files = planner();
     let known: BTreeSet<String> = files.keys().cloned().collect();
-    let used =
-        |(module, code): (&String, &String)| (module.clone(), files_used("crate::", &known, module, code));
+    let used = |(module, code): (&String, &String)| (module.clone(), files_used("crate::", &known, module, code));
     let left = circles(files.iter().map(used).collect());
     assert!(left.is_empty(), "{left:#?}");
 }

@@ -1,7 +1,7 @@
 //! Error codes that cross process boundaries. A code indicates what the caller should do, not where the error occurred.
 
 use serde::{Deserialize, Serialize};
-use std::fmt;
+use std::{fmt, io};
 
 /// The category of an error. The names are stable; `efctl` maps them to exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -22,17 +22,83 @@ pub enum Code {
     Internal,
 }
 
-/// An error that can cross process boundaries: a code and a human-readable message.
+/// What went wrong, for code that reacts to an error. [`Code`] is what the caller should do about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ErrorKind {
+    DiskFull,
+    /// A source cannot read its input.
+    Input,
+    /// The state store rejects a request, or lacks a file.
+    StateStore,
+    StateStoreUnreachable,
+    /// Tasks are too busy to complete a checkpoint.
+    Backpressure,
+    WorkerLost,
+    /// A data channel between two workers broke. No operator caused that.
+    BrokenChannel,
+    /// A change would drop state, which `--allow-non-restored-state` permits.
+    StateLoss,
+    CoordinatorUnreachable,
+    /// None of the above, or a kind that a newer release has added.
+    #[serde(other)]
+    Other,
+}
+
+impl ErrorKind {
+    /// The kind that `error` or one of its sources implies by its type.
+    pub fn of(error: &(dyn std::error::Error + 'static)) -> Option<ErrorKind> {
+        std::iter::successors(Some(error), |error| error.source()).find_map(|error| {
+            match error.downcast_ref::<io::Error>() {
+                Some(error) => matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+                    .then_some(ErrorKind::DiskFull),
+                None => error.downcast_ref::<Error>()?.kind,
+            }
+        })
+    }
+}
+
+/// What an error is about.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ErrorSubject {
+    /// A version of a model in the registry.
+    Model { name: String, version: u32 },
+    /// A position in SQL, counted from 1, and the number of characters to underline.
+    Sql { line: u64, column: u64, width: usize },
+    /// The URLs at which a client looked for a coordinator.
+    Coordinators(Vec<String>),
+}
+
+/// An error as it crosses a process. The message is for users; code branches on the other fields.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error("{message}")]
 pub struct Error {
     pub code: Code,
     pub message: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<ErrorKind>,
+    /// Boxed, because few errors have one and every `Result` is as large as its error.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<Box<ErrorSubject>>,
 }
 
 impl Error {
     pub fn new(code: Code, message: impl Into<String>) -> Error {
-        Error { code, message: message.into() }
+        Error { code, message: message.into(), kind: None, subject: None }
+    }
+
+    /// The same error with another message, usually one that adds context.
+    pub fn with_message(&self, message: impl Into<String>) -> Error {
+        Error { code: self.code, message: message.into(), kind: self.kind, subject: self.subject.clone() }
+    }
+
+    /// Sets the kind, unless the error has one: the code nearest to the cause knows best.
+    pub fn or_kind(self, kind: ErrorKind) -> Error {
+        Error { kind: self.kind.or(Some(kind)), ..self }
+    }
+
+    pub fn about(self, subject: ErrorSubject) -> Error {
+        Error { subject: Some(Box::new(subject)), ..self }
     }
 
     pub fn invalid(message: impl Into<String>) -> Error {

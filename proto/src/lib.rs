@@ -10,6 +10,7 @@ pub mod connector;
 pub mod counters;
 pub mod error;
 pub mod expr;
+pub mod failure;
 pub mod features;
 pub mod function;
 pub mod ids;

@@ -7,7 +7,7 @@
 
 use crate::checkpoint::{Manifest, SubtaskState};
 use crate::counters::{Counter, Counts};
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::ids::{DeploymentId, Epoch, OperatorId, SubtaskId, WorkerId};
 use crate::model::Assignment;
 use crate::place::Tier;
@@ -157,6 +157,9 @@ pub struct Obstacle {
     /// Human-readable details: the server or directory, and its error.
     pub what: String,
     pub since_ms: u64,
+    /// The server is the state store, not that of a table.
+    #[serde(default)]
+    pub is_state_store: bool,
 }
 
 /// The kind of a subtask's stall reason, most severe first.
@@ -356,7 +359,7 @@ pub enum Event {
     /// subtasks, including stateless ones (with an empty state).
     Acked { epoch: Epoch, subtask: SubtaskId, state: SubtaskState },
     /// A subtask could not snapshot for `epoch`.
-    Declined { epoch: Epoch, subtask: SubtaskId, reason: String },
+    Declined { epoch: Epoch, subtask: SubtaskId, reason: String, kind: Option<ErrorKind> },
     /// A sink subtask has published everything up to `epoch`.
     Committed { epoch: Epoch, subtask: SubtaskId },
     /// A subtask has reached the end of its inputs. Its last state goes into every later checkpoint.

@@ -9,6 +9,7 @@ mod clocks;
 mod watch;
 
 use crate::connector::{SinkConnector, SourceConnector};
+use crate::error::ErrorKind;
 use crate::ids::OperatorId;
 use crate::losses::shown;
 use crate::place::is_within;
@@ -82,9 +83,9 @@ impl Kind {
 }
 
 /// The stall reason of a failed job that will restart.
-pub fn failure(cause: &str) -> Standstill {
-    let kind = if cause.contains("No space left on device") { Kind::Disk } else { Kind::Failure };
-    Standstill::new(kind, "failure", cause.into())
+pub fn failure(message: &str, cause: ErrorKind) -> Standstill {
+    let kind = if cause == ErrorKind::DiskFull { Kind::Disk } else { Kind::Failure };
+    Standstill::new(kind, "failure", message.into()).caused_by(cause)
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,11 +95,17 @@ pub struct Standstill {
     pub matter: String,
     /// The human-readable message.
     pub text: String,
+    /// Selects the remedy among those for `kind`.
+    pub cause: ErrorKind,
 }
 
 impl Standstill {
     pub fn new(kind: Kind, about: &str, text: String) -> Standstill {
-        Standstill { kind, matter: format!("{} {about}", kind.name()), text }
+        Standstill { kind, matter: format!("{} {about}", kind.name()), text, cause: ErrorKind::Other }
+    }
+
+    pub fn caused_by(self, cause: ErrorKind) -> Standstill {
+        Standstill { cause, ..self }
     }
 }
 
@@ -128,7 +135,8 @@ pub fn obstacle(plan: &Plan, loads: &[&SubtaskLoad], now_ms: u64) -> Option<Stan
     let has_table = matches!(op.kind, OperatorKind::Source(_) | OperatorKind::Sink(_) | OperatorKind::LookupJoin(_));
     let (whose, name) = (if has_table { "table " } else { "" }, table(op));
     let text = format!("{whose}`{name}`: {}, since {}", obstacle.what, since(obstacle.since_ms));
-    Some(Standstill::new(kind, name, text))
+    let cause = if obstacle.is_state_store { ErrorKind::StateStoreUnreachable } else { ErrorKind::Other };
+    Some(Standstill::new(kind, name, text).caused_by(cause))
 }
 
 /// The user-facing name of an operator's table, or the operator's name if it has none.

@@ -435,7 +435,7 @@ impl World {
             Err(trouble) => {
                 let Some(agent) = self.agent(worker, number) else { return };
                 let (id, Upload { subtask, epoch, .. }) = (agent.id.clone(), upload);
-                let event = rpc::Event::Declined { epoch, subtask, reason: format!("{trouble:?}") };
+                let event = rpc::Event::Declined { epoch, subtask, reason: format!("{trouble:?}"), kind: None };
                 self.step_session(worker, Step::Agent { deployment: id, event });
             }
         }

@@ -3,7 +3,7 @@
 
 use crate::remote::{SOCKET, URL_DEFAULT};
 use crate::{output, remote};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{Code, Error, ErrorSubject};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -57,15 +57,15 @@ impl Exit {
 }
 
 /// The Unix socket of the local coordinator, if the request to the default address failed and the caller may open the socket.
-fn local_socket(message: &str, data_dir: &Path) -> Option<PathBuf> {
-    let nothing_there = message.contains(&format!("{URL_DEFAULT}: "));
+fn local_socket(error: &Error, data_dir: &Path) -> Option<PathBuf> {
+    let nothing_there = matches!(error.subject.as_deref(), Some(ErrorSubject::Coordinators(urls)) if urls.iter().any(|url| url == URL_DEFAULT));
     Some(data_dir.join(SOCKET)).filter(|path| nothing_there && UnixStream::connect(path).is_ok())
 }
 
 impl From<Error> for Exit {
     fn from(error: Error) -> Exit {
         let mut error = error;
-        if let Some(socket) = local_socket(&error.message, Path::new(DATA_DIR)) {
+        if let Some(socket) = local_socket(&error, Path::new(DATA_DIR)) {
             let socket = socket.display();
             error.message.push_str(&format!("; the one of this machine has a socket for you: `efctl login {socket}`"));
         } else if remote::is_unreachable(&error) {
@@ -90,13 +90,15 @@ mod tests {
     #[test]
     fn coordinator_of_this_machine_is_named_if_its_socket_may_be_opened() {
         let data = tempfile::tempdir().expect("a temporary directory");
-        let message = "cannot reach the coordinator at http://127.0.0.1:7070: refused";
-        assert_eq!(local_socket(message, data.path()), None);
+        let at =
+            |url: &str| Error::new(Code::Unavailable, "refused").about(ErrorSubject::Coordinators(vec![url.into()]));
+        let error = &at("http://127.0.0.1:7070");
+        assert_eq!(local_socket(error, data.path()), None);
         let path = data.path().join(SOCKET);
         let listener = std::os::unix::net::UnixListener::bind(&path).expect("a socket");
-        assert_eq!(local_socket(message, data.path()), Some(path));
-        assert_eq!(local_socket("cannot reach the coordinator at http://10.0.0.1:7070: refused", data.path()), None);
+        assert_eq!(local_socket(error, data.path()), Some(path));
+        assert_eq!(local_socket(&at("http://10.0.0.1:7070"), data.path()), None);
         drop(listener);
-        assert_eq!(local_socket(message, data.path()), None, "its coordinator has ended");
+        assert_eq!(local_socket(error, data.path()), None, "its coordinator has ended");
     }
 }

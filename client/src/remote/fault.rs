@@ -1,10 +1,8 @@
 //! Classifies a failed call: an error from the coordinator, a connection that was never established, or one that broke
 //! during the call. No I/O.
 
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{Code, Error, ErrorKind, ErrorSubject};
 use tonic::{ConnectError, Status};
-
-const UNREACHABLE: &str = "cannot reach the coordinator at ";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Fault {
@@ -71,12 +69,14 @@ pub(super) fn all_failed(faults: &[(&str, Fault)]) -> Error {
     }
     let misdirected = faults.iter().all(|(_, fault)| matches!(fault, Fault::Misdirected(_)));
     let code = if misdirected { Code::Invalid } else { Code::Unavailable };
-    Error::new(code, format!("{UNREACHABLE}{text}"))
+    let urls = faults.iter().map(|(url, _)| url.to_string()).collect();
+    let error = Error::new(code, format!("cannot reach the coordinator at {text}"));
+    error.or_kind(ErrorKind::CoordinatorUnreachable).about(ErrorSubject::Coordinators(urls))
 }
 
 /// Whether no coordinator answered at all, as opposed to one that returned an "unavailable" error.
 pub fn is_unreachable(error: &Error) -> bool {
-    error.code == Code::Unavailable && error.message.starts_with(UNREACHABLE)
+    error.code == Code::Unavailable && error.kind == Some(ErrorKind::CoordinatorUnreachable)
 }
 
 #[cfg(test)]

@@ -124,7 +124,7 @@ impl Peer {
     pub(super) async fn fault(&self, status: &Status) -> Fault {
         let stranger = self.address.is_encrypted() && matches!(self.known, Known::Host { token: false });
         match fault(status) {
-            Fault::Answer(Error { code: Code::Denied, message }) => {
+            Fault::Answer(Error { code: Code::Denied, message, .. }) => {
                 let command = format!("efctl login {}", self.url);
                 let message = match message.contains(LOGIN) {
                     true => message.replace(LOGIN, &command),

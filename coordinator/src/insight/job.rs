@@ -4,6 +4,7 @@ use super::bottleneck::Loads;
 use super::finding::{self, Severity, Subject};
 use super::words::counted;
 use ef_proto::counters::Counter;
+use ef_proto::error::ErrorKind;
 use ef_proto::job_state::JobState;
 use ef_proto::standstill::Kind;
 use ef_proto::wire::generated::control::Finding;
@@ -14,6 +15,8 @@ pub struct Facts<'a> {
     /// This field and the next have the same meaning as `Job.reason` and `Job.waits`.
     pub reason: &'a str,
     pub waits: Option<Kind>,
+    /// The kind of error behind `reason`. It selects the remedy.
+    pub cause: ErrorKind,
     /// The path of the newest checkpoint.
     pub checkpoint: Option<String>,
     /// Whether a new revision or parallelism is waiting for a checkpoint.
@@ -61,7 +64,7 @@ fn failed(facts: &Facts<'_>) -> Option<Finding> {
         let from = facts.checkpoint.as_ref().map(|path| format!(" --from-savepoint {}", super::words::quoted(path)));
         let commands =
             [format!("efctl logs {}", facts.job.id), format!("efctl submit FILE{}", from.unwrap_or_default())];
-        let mend = format!("{} Then submit the job again.", failure_mend(facts.reason));
+        let mend = format!("{} Then submit the job again.", failure_mend(facts.cause));
         facts.job.finds(Severity::Critical, "failed", format!("The job has failed: {}", facts.reason), &mend, &commands)
     })
 }
@@ -74,21 +77,20 @@ const STORE_MEND: &str = "Make the state store reachable and writable again; the
 const STORE_AWAY_MEND: &str =
     "Start the state store, or fix the connection to it. The job keeps its state and resumes automatically.";
 
-fn store_mend(cause: &str) -> &'static str {
-    if cause.contains("Connection refused") { STORE_AWAY_MEND } else { STORE_MEND }
+fn store_mend(cause: ErrorKind) -> &'static str {
+    if cause == ErrorKind::StateStoreUnreachable { STORE_AWAY_MEND } else { STORE_MEND }
 }
 
-fn is_of_store(cause: &str) -> bool {
-    cause.contains("checkpoint") || cause.contains("state file")
+fn is_of_store(cause: ErrorKind) -> bool {
+    matches!(cause, ErrorKind::StateStore | ErrorKind::StateStoreUnreachable)
 }
 
-fn failure_mend(cause: &str) -> &'static str {
+fn failure_mend(cause: ErrorKind) -> &'static str {
     match cause {
-        _ if is_of_store(cause) => STORE_MEND,
-        _ if cause.contains("worker `") && (cause.contains("is lost") || cause.contains("restarted")) => {
-            "Start the worker again, or another one."
-        }
-        _ if cause.contains("in Source(") => {
+        ErrorKind::StateStore | ErrorKind::StateStoreUnreachable => STORE_MEND,
+        ErrorKind::DiskFull => super::cluster::DISK_MEND,
+        ErrorKind::WorkerLost | ErrorKind::BrokenChannel => "Start the worker again, or another one.",
+        ErrorKind::Input => {
             "If a row cannot be read, fix it in the source, or give the table an 'error.table' for such \
              rows, or let its format skip them, as 'json.ignore-parse-errors' = 'true' does."
         }
@@ -100,9 +102,9 @@ fn failure_mend(cause: &str) -> &'static str {
 }
 
 fn waits(facts: &Facts<'_>, kind: Kind) -> Finding {
-    let Facts { job, reason, .. } = *facts;
+    let Facts { job, reason, cause, .. } = *facts;
     // A checkpoint that waits for tasks is a symptom of their load, not a store problem.
-    let is_slow = kind == Kind::Checkpoint && reason.contains("waits for `");
+    let is_slow = kind == Kind::Checkpoint && cause == ErrorKind::Backpressure;
     let with_job = |command: &str| command.replace("JOB", job.id);
     let (lead, mend, commands): (&str, &str, &[&str]) = match kind {
         Kind::Disk => (
@@ -110,9 +112,7 @@ fn waits(facts: &Facts<'_>, kind: Kind) -> Finding {
             super::cluster::DISK_MEND,
             &["efctl savepoint list", "efctl savepoint dispose ID"],
         ),
-        Kind::Server if reason.contains("state store") => {
-            ("waits for a server", store_mend(reason), &["efctl logs JOB"])
-        }
+        Kind::Server if is_of_store(cause) => ("waits for a server", store_mend(cause), &["efctl logs JOB"]),
         Kind::Server => (
             "waits for a server",
             "Start that server, or fix its address or password in the table; the job then resumes automatically.",
@@ -128,12 +128,12 @@ fn waits(facts: &Facts<'_>, kind: Kind) -> Finding {
             "Start another worker or one with more --slots, end a job that is not needed, or use fewer subtasks.",
             &["efctl get workers", "efctl rescale JOB -p 1"],
         ),
-        Kind::Failure if is_of_store(reason) => {
-            ("has failed, and starts again", store_mend(reason), &["efctl events JOB"])
+        Kind::Failure if is_of_store(cause) => {
+            ("has failed, and starts again", store_mend(cause), &["efctl events JOB"])
         }
         Kind::Failure => (
             "has failed, and starts again",
-            failure_mend(reason),
+            failure_mend(cause),
             &["efctl logs JOB", "efctl submit FILE --replace JOB"],
         ),
         Kind::Checkpoint if is_slow => (
@@ -141,7 +141,7 @@ fn waits(facts: &Facts<'_>, kind: Kind) -> Finding {
             "A barrier waits behind the rows of a slow operator, or a snapshot is slow. Fix the bottleneck first.",
             &["efctl describe job JOB"],
         ),
-        Kind::Checkpoint => ("completes no checkpoint", store_mend(reason), &["efctl get checkpoints JOB"]),
+        Kind::Checkpoint => ("completes no checkpoint", store_mend(cause), &["efctl get checkpoints JOB"]),
         Kind::EventTime => (
             "holds results back",
             "Bring back the silent source or site, or give the table a 'scan.watermark.idle-timeout'.",

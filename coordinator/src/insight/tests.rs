@@ -141,9 +141,16 @@ fn failures_have_location_causes_and_outcome() {
         ("STATE", "RUNNING".into()),
         ("STATE", format!("FAILED: {row}")),
     ];
-    let event =
-        |(at_ms, (kind, message)): (u64, (&str, String))| JobEvent { at_ms, kind: kind.into(), message, sequence: 0 };
-    let [last, first] = &failures((1..).zip(events).map(event))[..] else { panic!("two are expected") };
+    let event = |(at_ms, (kind, message)): (u64, (&str, String))| crate::meta::JobEvent {
+        at_ms,
+        kind: kind.into(),
+        message,
+        sequence: 0,
+        detail: None,
+    };
+    let [last, first] = &failures(&(1..).zip(events).map(event).collect::<Vec<_>>())[..] else {
+        panic!("two are expected")
+    };
     assert_eq!((last.worker.as_str(), last.operator.as_str()), ("w1", "Source(a: b)"));
     assert_eq!(last.causes, ["cannot read `x: y`", "line 2", "expected a number, found {\"n\": \"x\"}"]);
     assert_eq!((last.times, last.first_at_ms, last.at_ms, last.is_final, last.restored_epoch), (2, 3, 6, true, None));

@@ -14,7 +14,8 @@ use crate::log::Output;
 use crate::manifests::Manifests;
 use crate::meta::{CheckpointRecord, Command, JobState, Meta, Submitted};
 use ef_proto::checkpoint::Manifest;
-use ef_proto::error::Error;
+use ef_proto::error::{Error, ErrorKind};
+use ef_proto::failure::JobFailure;
 use ef_proto::ids::{Epoch, Incarnation};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -144,8 +145,12 @@ impl Record {
                         Ok(claimed) if claimed == next => self.incarnation = next,
                         Ok(_) => {
                             let reason = "another process runs this job now".to_string();
-                            *command =
-                                Command::State { job: job.clone(), at_ms: *at_ms, state: JobState::Failed, reason };
+                            *command = Command::failure(
+                                job,
+                                *at_ms,
+                                JobState::Failed,
+                                JobFailure::new(ErrorKind::Other, reason),
+                            );
                             return;
                         }
                         Err(error) => {

@@ -246,6 +246,8 @@ pub struct ModelJob {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Refusal {
     pub served: Served,
+    /// The version that cannot be loaded. 0 if the worker has not reported it.
+    pub version: u32,
     pub reason: String,
     /// The model file itself is invalid, so it is not retried.
     pub is_final: bool,

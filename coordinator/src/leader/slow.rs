@@ -10,7 +10,7 @@ use crate::manifests::{replacement, savepoint};
 use crate::meta::{Change, CheckpointRecord, Job, Part, Submitted, Text, hex};
 use crate::planner::{Bridges, Cut, Edition, PlanOptions, Planned, bridges};
 use ef_proto::checkpoint::Manifest;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{Code, Error, ErrorKind};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, JobId, OperatorId};
 use ef_proto::job_config::JobConfig;
@@ -36,9 +36,6 @@ const SQL_BYTES_MAX: usize = 256 << 10;
 
 /// Maximum size of a submission's encoded plan.
 const PLAN_BYTES_MAX: usize = 384 << 10;
-
-/// The flag named at the end of an error about dropping state.
-const LETS_STATE_GO: &str = "--allow-non-restored-state";
 
 /// The inputs of planning: SQL, variables, model files and planner edition.
 #[derive(Default)]
@@ -252,8 +249,8 @@ impl Lost {
     /// Appends to an error about dropping state what would be lost with `--allow-non-restored-state`.
     fn tell(&self, error: Error) -> Error {
         let all = [&self.mapping[..], &self.at_sites].concat();
-        match summary(left(&all).lost).filter(|_| error.message.ends_with(LETS_STATE_GO)) {
-            Some(lost) => Error::new(error.code, format!("{}: then {lost}", error.message)),
+        match summary(left(&all).lost).filter(|_| error.kind == Some(ErrorKind::StateLoss)) {
+            Some(lost) => error.with_message(format!("{}: then {lost}", error.message)),
             None => error,
         }
     }

@@ -2,7 +2,7 @@
 
 use super::{Result, describe};
 use ef_proto::checkpoint::{Manifest, OperatorState};
-use ef_proto::error::Error;
+use ef_proto::error::{Error, ErrorKind};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{Heir, Operator, OperatorKind, Plan};
 use ef_proto::wire::generated::control::StateMapping;
@@ -67,7 +67,8 @@ pub fn check(manifest: &Manifest, plan: &Plan, allow_non_restored: bool) -> Resu
         "the savepoint of epoch {} holds state of operators that the job does not have: {}; submit the SQL it was \
          taken with, or leave that state behind with --allow-non-restored-state",
         manifest.epoch, lost
-    )))
+    ))
+    .or_kind(ErrorKind::StateLoss))
 }
 
 /// Maps each operator of the manifest to the operator of the plan that restores its state.
@@ -103,7 +104,7 @@ pub(super) fn check_updates(manifest: &Manifest, plan: &Plan, anew: &str) -> Res
         "`{}` is new, and `{}` would retract rows from it that it has never counted; put what is new into a \
          job of its own, or {anew}",
         new.name, from.name
-    )))
+    )).or_kind(ErrorKind::StateLoss))
 }
 
 /// Warnings about sources that resume from their position while the operator that aggregates their rows starts empty.

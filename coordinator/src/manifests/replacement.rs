@@ -5,7 +5,7 @@
 use super::{Result, fit};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::connector::{Described, KafkaTopics, SinkConnector, SourceConnector};
-use ef_proto::error::Error;
+use ef_proto::error::{Error, ErrorKind};
 use ef_proto::plan::{OperatorKind, Plan};
 
 /// Rejects a plan that has no operator for some of the state, unless dropping state is allowed.
@@ -19,7 +19,8 @@ pub fn check_state(manifest: &Manifest, plan: &Plan, lets_state_go: bool) -> Res
         "checkpoint {} holds state of operators that the new revision does not have: {}; keep that part of \
          the SQL as it was, or leave that state behind with --allow-non-restored-state",
         manifest.epoch, lost
-    )))
+    ))
+    .or_kind(ErrorKind::StateLoss))
 }
 
 /// Rejects changes that a job cannot make while keeping its state. Otherwise returns one notice per change that

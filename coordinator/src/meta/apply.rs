@@ -1,10 +1,11 @@
 //! Applies a command to the replicated state. Commands about something that no longer exists have no effect: they were
 //! decided before it was removed.
 
-use super::job::{Job, Pending};
+use super::job::{EventDetail, Job, Pending};
 use super::{
     Change, Command, ENDED_MAX, ENDED_PREVIEWS_MAX, JobState, Meta, Parts, Savepoint, SavepointState, Submitted,
 };
+use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::features::Feature;
 use ef_proto::ids::{Epoch, Incarnation, JobId};
 use ef_proto::plan::Plan;
@@ -63,14 +64,15 @@ impl Meta {
                 }
                 let from = restore.map_or("empty".to_string(), |epoch| format!("from checkpoint {epoch}"));
                 job.event(at_ms, "DEPLOY", format!("region {} is deployed {from}", numbers.join(", ")));
+                job.detail_event(EventDetail::Deployed { epoch: restore.map_or(0, |epoch| epoch.0) });
                 if job.state != JobState::Stopping {
                     set(job, at_ms, JobState::Deploying, String::new());
                 }
             }
             Command::Note { job, at_ms, kind, message } => self.event(&job, at_ms, &kind, message),
             Command::Relocate { job, at_ms, state } => self.relocate(&job, at_ms, state),
-            Command::State { job, at_ms, state, reason } => self.set_state(&job, at_ms, state, reason),
-            Command::Restart { job, at_ms, regions, cause, delay_ms, back } => {
+            Command::State { job, at_ms, state, reason, detail } => self.set_state(&job, at_ms, state, reason, detail),
+            Command::Restart { job, at_ms, regions, cause, detail, delay_ms, back } => {
                 let Some(job) = self.running(&job) else { return };
                 for region in &regions {
                     job.regions.remove(region);
@@ -78,9 +80,11 @@ impl Meta {
                 job.restarts += 1;
                 let then = if back { String::new() } else { format!("; restarts in {delay_ms} ms") };
                 job.event(at_ms, "FAILURE", format!("{cause}{then}"));
+                let failure = Box::new(JobFailure::from_log(cause.clone(), detail));
                 if job.cause.is_empty() {
-                    job.cause = cause.clone();
+                    (job.cause, job.cause_kind) = (cause.clone(), Some(failure.detail.kind));
                 }
+                job.detail_event(EventDetail::Failed { failure, is_final: false });
                 if job.state != JobState::Stopping {
                     // Set the state without an event: the FAILURE event already reports it.
                     if job.state != JobState::Restarting {
@@ -147,7 +151,7 @@ impl Meta {
                     self.release(&line);
                     return self.event(&job, at_ms, "SITE", "sites delete their parts of it".into());
                 }
-                self.set_state(&job, at_ms, JobState::Cancelled, "cancelled".into());
+                self.set_state(&job, at_ms, JobState::Cancelled, "cancelled".into(), None);
             }
             Command::Rescale { job, at_ms, plan, parallelism, overrides, text, regions, message } => {
                 let Some(job) = self.running(&job) else { return };
@@ -232,6 +236,7 @@ impl Meta {
             completed: 0,
             restarts: 0,
             cause: String::new(),
+            cause_kind: None,
             stopping: None,
             pending: None,
             revision,
@@ -280,7 +285,7 @@ impl Meta {
         }
     }
 
-    fn set_state(&mut self, job: &JobId, at_ms: u64, state: JobState, reason: String) {
+    fn set_state(&mut self, job: &JobId, at_ms: u64, state: JobState, reason: String, detail: Option<FailureDetail>) {
         let is_saved = self.is_saved(job);
         let Some(job) = self.running(job) else { return };
         // The job has recovered from its earlier failure.
@@ -305,7 +310,14 @@ impl Meta {
                 job.event(at_ms, "SITE", kept);
             }
         }
-        set(job, at_ms, state, reason);
+        set(job, at_ms, state, reason.clone());
+        if matches!(state, JobState::Failed | JobState::Restarting) {
+            let failure = Box::new(JobFailure::from_log(reason, detail));
+            job.cause_kind = Some(failure.detail.kind);
+            if state == JobState::Failed {
+                job.detail_event(EventDetail::Failed { failure, is_final: true });
+            }
+        }
     }
 
     /// Updates a job's checkpoint location, and the paths of the savepoints that were moved with it.

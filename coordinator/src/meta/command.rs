@@ -4,6 +4,7 @@ use super::access;
 use super::change::Text;
 use super::job::{CheckpointRecord, Deployed, Stopping};
 use super::{Assigned, JobState, Part, Site, hex};
+use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::ids::{Epoch, JobId, OperatorId, WorkerId};
 use ef_proto::place::Tier;
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,9 @@ pub enum Command {
         at_ms: u64,
         state: JobState,
         reason: String,
+        /// Set for `Failed` and `Restarting`, except in entries of release 0.1.0.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        detail: Option<FailureDetail>,
     },
     /// Adds an informational event to a job.
     Note {
@@ -46,6 +50,9 @@ pub enum Command {
         at_ms: u64,
         regions: Vec<u32>,
         cause: String,
+        /// Absent in entries of release 0.1.0.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        detail: Option<FailureDetail>,
         delay_ms: u64,
         /// Also roll back to the previous revision, because the current one has not completed a checkpoint yet.
         #[serde(default)]
@@ -194,4 +201,11 @@ pub struct Submitted {
     /// How the job is split across tiers. None if it is not split.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<Part>,
+}
+
+impl Command {
+    /// Moves a job to `Failed` or `Restarting`.
+    pub fn failure(job: &JobId, at_ms: u64, state: JobState, failure: JobFailure) -> Command {
+        Command::State { job: job.clone(), at_ms, state, reason: failure.message, detail: Some(failure.detail) }
+    }
 }

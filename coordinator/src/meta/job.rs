@@ -2,6 +2,8 @@
 
 use super::change::{Change, Replacement};
 use super::{Part, Parts, Scoring, hex};
+use ef_proto::error::ErrorKind;
+use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::ids::{Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
 use ef_proto::job_state::JobState;
 use ef_proto::wire::generated::control::Losses;
@@ -44,6 +46,9 @@ pub struct Job {
     /// The cause of the first failure since the job last ran normally.
     #[serde(default)]
     pub cause: String,
+    /// The kind of `cause`, or of the failure that ended the job. Absent in snapshots of release 0.1.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause_kind: Option<ErrorKind>,
     #[serde(default)]
     pub stopping: Option<Stopping>,
     #[serde(default)]
@@ -132,6 +137,37 @@ pub struct JobEvent {
     pub at_ms: u64,
     pub kind: String,
     pub message: String,
+    /// Absent in snapshots of release 0.1.0, and in events that only users read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<EventDetail>,
+}
+
+/// The facts of an event from which the list of a job's failures is built.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EventDetail {
+    /// `is_final`: the failure has ended the job.
+    Failed { failure: Box<JobFailure>, is_final: bool },
+    /// Regions were deployed from this checkpoint; 0 if they started without state.
+    Deployed { epoch: u64 },
+}
+
+impl JobEvent {
+    /// The event's detail. That of an event of release 0.1.0 is parsed from its message.
+    pub fn detail(&self) -> Option<EventDetail> {
+        let failed = |message: &str, is_final| {
+            Some(EventDetail::Failed { failure: Box::new(JobFailure::from_log(message.into(), None)), is_final })
+        };
+        let message = self.message.as_str();
+        self.detail.clone().or_else(|| match self.kind.as_str() {
+            "FAILURE" => failed(message.rsplit_once("; restarts in ").map_or(message, |(cause, _)| cause), false),
+            "STATE" => failed(message.strip_prefix("FAILED: ")?, true),
+            "DEPLOY" => {
+                let epoch = message.rsplit_once("from checkpoint ").and_then(|(_, epoch)| epoch.parse().ok());
+                Some(EventDetail::Deployed { epoch: epoch.unwrap_or(0) })
+            }
+            _ => None,
+        })
+    }
 }
 
 fn is_zero(number: &u32) -> bool {
@@ -159,7 +195,20 @@ impl Job {
             self.events.pop_front();
         }
         let (sequence, kind, message) = (self.sequence, kind.to_string(), message.into());
-        self.events.push_back(JobEvent { sequence, at_ms, kind, message });
+        self.events.push_back(JobEvent { sequence, at_ms, kind, message, detail: None });
+    }
+
+    /// Attaches `detail` to the newest event.
+    pub(super) fn detail_event(&mut self, detail: EventDetail) {
+        if let Some(event) = self.events.back_mut() {
+            event.detail = Some(detail);
+        }
+    }
+
+    /// The kind of the failure that has ended the job, or because of which it restarts.
+    pub fn failure_kind(&self) -> ErrorKind {
+        let message = if self.state == JobState::Failed { &self.reason } else { &self.cause };
+        self.cause_kind.unwrap_or_else(|| FailureDetail::from_legacy_message(message).kind)
     }
 }
 

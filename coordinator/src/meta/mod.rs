@@ -18,7 +18,7 @@ mod tests;
 pub use change::{Change, Replacement, Stage, Text};
 pub use command::{Command, Submitted};
 pub use ef_proto::job_state::JobState;
-pub use job::{CheckpointRecord, Deployed, Job, JobEvent, Pending, Stopping};
+pub use job::{CheckpointRecord, Deployed, EventDetail, Job, JobEvent, Pending, Stopping};
 pub use scoring::{Assigned, Scoring};
 pub use sites::{Below, Part, Parts, Site, everywhere};
 

@@ -108,7 +108,13 @@ fn a_job_that_has_ended_stays_as_it_ended() {
     let meta = applied(&ended);
     let mut late = meta.clone();
     late.apply(deploy("a", 2));
-    late.apply(Command::State { job: JobId("a".into()), at_ms: 10, state: JobState::Running, reason: String::new() });
+    late.apply(Command::State {
+        detail: None,
+        job: JobId("a".into()),
+        at_ms: 10,
+        state: JobState::Running,
+        reason: String::new(),
+    });
     assert_eq!(late, meta);
     assert_eq!(meta.jobs[&JobId("a".into())].state, JobState::Cancelled);
     assert!(meta.jobs[&JobId("a".into())].regions.is_empty(), "it takes no slots any more");
@@ -121,6 +127,7 @@ fn ended_jobs_beyond_the_limit_are_forgotten_oldest_first() {
         let id = format!("{n:04}");
         meta.apply(submitted(&id));
         meta.apply(Command::State {
+            detail: None,
             job: JobId(id),
             at_ms: n as u64,
             state: JobState::Finished,
@@ -148,6 +155,7 @@ fn a_checkpoint_that_a_savepoint_is_copied_from_is_kept_until_the_copy_is_there(
 fn failure_cause_is_cleared_when_a_job_runs_again_or_finishes() {
     let job = || JobId("a".into());
     let restart = Command::Restart {
+        detail: None,
         job: job(),
         at_ms: 2,
         regions: vec![0],
@@ -158,7 +166,7 @@ fn failure_cause_is_cleared_when_a_job_runs_again_or_finishes() {
     for state in [JobState::Running, JobState::Finished, JobState::Cancelled, JobState::Failed] {
         let mut meta = applied(&[submitted("a"), deploy("a", 1), restart.clone()]);
         assert_eq!((&*meta.jobs[&job()].cause, &*meta.jobs[&job()].reason), ("the disk is full", "the disk is full"));
-        meta.apply(Command::State { job: job(), at_ms: 3, state, reason: "now".into() });
+        meta.apply(Command::State { detail: None, job: job(), at_ms: 3, state, reason: "now".into() });
         let kept = if state == JobState::Failed { "the disk is full" } else { "" };
         assert_eq!((&*meta.jobs[&job()].cause, &*meta.jobs[&job()].reason), (kept, "now"), "{state:?}");
     }
@@ -183,6 +191,7 @@ fn moved_checkpoints_update_the_paths_of_nested_savepoints() {
 fn restart_blocker_replaces_the_earlier_failure_cause() {
     let job = JobId("a".into());
     let restart = Command::Restart {
+        detail: None,
         job: job.clone(),
         at_ms: 2,
         regions: vec![0],
@@ -191,6 +200,12 @@ fn restart_blocker_replaces_the_earlier_failure_cause() {
         back: false,
     };
     let reason = "checkpoint 4 cannot be read".to_string();
-    let state = Command::State { job: job.clone(), at_ms: 3, state: JobState::Restarting, reason: reason.clone() };
+    let state = Command::State {
+        detail: None,
+        job: job.clone(),
+        at_ms: 3,
+        state: JobState::Restarting,
+        reason: reason.clone(),
+    };
     assert_eq!(applied(&[submitted("a"), deploy("a", 1), restart, state]).jobs[&job].cause, reason);
 }

@@ -27,6 +27,7 @@ pub fn of_job(job: &ModelJob, reference: &Reference, scores: bool) -> ModelUse {
         since_epoch: job.scoring.since.0,
         state: state.into(),
         reason: reason.into(),
+        refused_version: refusal.filter(|_| state == "REFUSED").map_or(0, |refusal| refusal.version),
         refused_rollout: of_candidate.map_or(0, |refusal| refusal.served.rollout),
         scores,
     }

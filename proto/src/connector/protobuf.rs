@@ -110,10 +110,26 @@ impl Kind {
 /// Compiles a `descriptor` produced by [`prune_text`] against the schema. The error names the column that does not fit.
 pub fn compile(descriptor: &str, message: &str, schema: &Schema) -> Result<Message, String> {
     let pool = Pool::parse(&descriptor::from_text(descriptor)?)?;
-    compile_message(&pool, message, schema)
+    compile_message(&pool, message, schema).map_err(|Mismatch { path, reason }| match path.is_empty() {
+        true => reason,
+        false => format!("column `{}`: {reason}", path.join(".")),
+    })
 }
 
-fn compile_message(pool: &Pool, name: &str, schema: &Schema) -> Result<Message, String> {
+/// Why a message does not fit a schema.
+struct Mismatch {
+    /// The column and its nested fields, outermost first. Empty if the message itself is at fault.
+    path: Vec<String>,
+    reason: String,
+}
+
+impl<T: Into<String>> From<T> for Mismatch {
+    fn from(reason: T) -> Mismatch {
+        Mismatch { path: Vec::new(), reason: reason.into() }
+    }
+}
+
+fn compile_message(pool: &Pool, name: &str, schema: &Schema) -> Result<Message, Mismatch> {
     let (message, syntax) = pool.message(name)?;
     let by_name: HashMap<&str, &FieldDescriptor> = message.field.iter().map(|field| (field.name(), field)).collect();
     let mut fields = Vec::with_capacity(schema.len());
@@ -121,11 +137,12 @@ fn compile_message(pool: &Pool, name: &str, schema: &Schema) -> Result<Message, 
     for column in &schema.fields {
         let field = *by_name.get(column.name.as_str()).ok_or_else(|| {
             let names: Vec<&str> = message.field.iter().map(FieldDescriptor::name).collect();
-            format!("column `{}`: there is no such field, expected {}", column.name, names.join(", "))
+            let reason = format!("there is no such field, expected {}", names.join(", "));
+            Mismatch { path: vec![column.name.clone()], reason }
         })?;
-        let within = |what: String| match what.strip_prefix("column `") {
-            Some(rest) => format!("column `{}.{rest}", column.name),
-            None => format!("column `{}`: {what}", column.name),
+        let within = |mut mismatch: Mismatch| {
+            mismatch.path.insert(0, column.name.clone());
+            mismatch
         };
         let oneof = field.oneof_index.filter(|_| !field.proto3_optional()).map(|index| index as u32);
         oneofs.extend(oneof);
@@ -141,10 +158,10 @@ fn compile_message(pool: &Pool, name: &str, schema: &Schema) -> Result<Message, 
     Ok(Message::new(fields, rivals))
 }
 
-fn shape(pool: &Pool, field: &FieldDescriptor, syntax: Syntax, ty: &DataType) -> Result<Shape, String> {
+fn shape(pool: &Pool, field: &FieldDescriptor, syntax: Syntax, ty: &DataType) -> Result<Shape, Mismatch> {
     let number = field.number();
     if !(1..=(1 << 29) - 1).contains(&number) {
-        return Err(format!("{number} is not a valid field number"));
+        return Err(format!("{number} is not a valid field number").into());
     }
     if field.label() == Label::Repeated {
         if let Some((key, value)) = pool.map_entry(field) {
@@ -169,11 +186,11 @@ fn shape(pool: &Pool, field: &FieldDescriptor, syntax: Syntax, ty: &DataType) ->
     Ok(Shape::Single { kind, presence, default })
 }
 
-fn mismatch(what: &str, found: &DataType, expected: &str) -> String {
-    format!("the field is {what} and the column is {found}, expected {expected}")
+fn mismatch(what: &str, found: &DataType, expected: &str) -> Mismatch {
+    format!("the field is {what} and the column is {found}, expected {expected}").into()
 }
 
-fn kind(pool: &Pool, field: &FieldDescriptor, ty: &DataType) -> Result<Kind, String> {
+fn kind(pool: &Pool, field: &FieldDescriptor, ty: &DataType) -> Result<Kind, Mismatch> {
     use DataType as T;
     const INTEGER: &str = "TINYINT, SMALLINT, INT or BIGINT";
     let integer = matches!(ty, T::Int8 | T::Int16 | T::Int32 | T::Int64);

@@ -6,7 +6,7 @@ use super::generated::agent as wire;
 use super::generated::agent::{deployment_command, deployment_event, order, report};
 use super::message::message;
 use crate::counters::{Counter, Counts};
-use crate::error::{Code, Error};
+use crate::error::{Code, Error, ErrorKind, ErrorSubject};
 use crate::ids::{DeploymentId, Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
 use crate::rpc::*;
 
@@ -18,7 +18,38 @@ message!(DeploymentId { job, region, incarnation } => Deployment {
     job: id(JobId), region, incarnation: id(Incarnation),
 });
 message!(SubtaskId { operator, index } => Subtask { operator: id(OperatorId), index });
-message!(Error { code, message } => Fault { code: known, message });
+
+/// The name of a kind on the wire, which is the one that serde stores. Empty for none.
+fn kind_name(kind: Option<ErrorKind>) -> String {
+    serde_json::to_value(kind).ok().and_then(|name| name.as_str().map(String::from)).unwrap_or_default()
+}
+
+fn named_kind(name: String) -> Option<ErrorKind> {
+    Some(name).filter(|name| !name.is_empty()).and_then(|name| serde_json::from_value(name.into()).ok())
+}
+
+impl From<&Error> for wire::Fault {
+    fn from(error: &Error) -> wire::Fault {
+        // Workers report no other subject.
+        let (model, model_version) = match error.subject.as_deref() {
+            Some(ErrorSubject::Model { name, version }) => (name.clone(), *version),
+            Some(ErrorSubject::Sql { .. } | ErrorSubject::Coordinators(_)) | None => (String::new(), 0),
+        };
+        let code = super::enumeration::Enumeration::number(error.code);
+        wire::Fault { code, message: error.message.clone(), kind: kind_name(error.kind), model, model_version }
+    }
+}
+
+impl TryFrom<wire::Fault> for Error {
+    type Error = Fault;
+
+    fn try_from(fault: wire::Fault) -> Result<Error, Fault> {
+        let wire::Fault { code, message, kind, model, model_version } = fault;
+        let subject =
+            (!model.is_empty()).then(|| Box::new(ErrorSubject::Model { name: model, version: model_version }));
+        Ok(Error { code: known(code, "code")?, message, kind: named_kind(kind), subject })
+    }
+}
 
 impl From<&Report> for wire::Report {
     fn from(report: &Report) -> wire::Report {
@@ -146,7 +177,7 @@ impl TryFrom<wire::SubtaskLoad> for SubtaskLoad {
 }
 
 message!(Sample { rows, skipped });
-message!(Obstacle { kind: known, what, since_ms });
+message!(Obstacle { kind: known, what, since_ms, is_state_store });
 message!(WaitsFor { site, away_since_ms, behind_ms });
 message!(Absence { site, since_ms, let_go, joined, late_rows });
 message!(Backlog { rows, bytes, since_ms, limit_bytes, free_bytes, dropped_rows, rows_per_hour, bytes_per_hour });
@@ -197,9 +228,12 @@ impl From<&Event> for deployment_event::Event {
             Event::Acked { epoch, subtask, state } => {
                 Wire::Acked(wire::Acked { epoch: epoch.0, subtask: Some(subtask.into()), state: Some(state.into()) })
             }
-            Event::Declined { epoch, subtask, reason } => {
-                Wire::Declined(wire::Declined { epoch: epoch.0, subtask: Some(subtask.into()), reason: reason.clone() })
-            }
+            Event::Declined { epoch, subtask, reason, kind } => Wire::Declined(wire::Declined {
+                epoch: epoch.0,
+                subtask: Some(subtask.into()),
+                reason: reason.clone(),
+                kind: kind_name(*kind),
+            }),
             Event::Committed { epoch, subtask } => {
                 Wire::Committed(wire::EpochOf { epoch: epoch.0, subtask: Some(subtask.into()) })
             }
@@ -232,6 +266,7 @@ impl TryFrom<deployment_event::Event> for Event {
                 epoch: Epoch(declined.epoch),
                 subtask: required(declined.subtask, "declined.subtask")?,
                 reason: declined.reason,
+                kind: named_kind(declined.kind),
             },
             Wire::Committed(committed) => Event::Committed {
                 epoch: Epoch(committed.epoch),

@@ -34,7 +34,7 @@ pub use transfer::{fetch, send};
 
 use bytes::Bytes;
 use ef_proto::checkpoint::StateFile;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{Code, Error, ErrorKind};
 use futures::TryStreamExt;
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
@@ -174,7 +174,7 @@ impl Root {
         Root::open(location, options, Patience::Brief)?
             .probe(nonce)
             .await
-            .map_err(|e| Error::new(e.code, format!("the state store `{location}` is not usable: {}", e.message)))?;
+            .map_err(|e| e.with_message(format!("the state store `{location}` is not usable: {}", e.message)))?;
         Root::open(location, options, Patience::Full)
     }
 
@@ -245,7 +245,7 @@ impl Root {
                     .and_then(|()| publish::create(&publish::Temporary, &target, &top, &bytes)),
                 false => blocking(move || publish::create(&Machine, &target, &top, &bytes)).await,
             };
-            let failed = |e| Error::new(Code::Unavailable, format!("cannot write `{}`: {e}", self.show(path)));
+            let failed = |e| write_failed(self.show(path), &e);
             return created.map_err(failed);
         }
         if bytes.len() <= 2 * PART_BYTES {
@@ -428,6 +428,30 @@ fn create_only() -> PutOptions {
     PutOptions { mode: PutMode::Create, ..PutOptions::default() }
 }
 
+/// Whether `error` is a connection that failed or timed out.
+#[cfg(feature = "remote-stores")]
+fn is_unreachable(error: &(dyn std::error::Error + 'static)) -> bool {
+    use object_store::client::{HttpError, HttpErrorKind};
+    let kind = error.downcast_ref::<HttpError>().map(HttpError::kind);
+    matches!(kind, Some(HttpErrorKind::Connect | HttpErrorKind::Timeout))
+}
+
+#[cfg(not(feature = "remote-stores"))]
+fn is_unreachable(_: &(dyn std::error::Error + 'static)) -> bool {
+    false
+}
+
+/// The error of a write to a local directory.
+fn write_failed(file: impl std::fmt::Display, error: &std::io::Error) -> Error {
+    let kind = ErrorKind::of(error).unwrap_or(ErrorKind::StateStore);
+    Error::new(Code::Unavailable, format!("cannot write `{file}`: {error}")).or_kind(kind)
+}
+
 fn unavailable(what: &str, error: &object_store::Error) -> Error {
-    Error::new(Code::Unavailable, format!("{what}: {}", describe(error)))
+    let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
+    let kind = match causes.any(is_unreachable) {
+        true => ErrorKind::StateStoreUnreachable,
+        false => ErrorKind::of(error).unwrap_or(ErrorKind::StateStore),
+    };
+    Error::new(Code::Unavailable, format!("{what}: {}", describe(error))).or_kind(kind)
 }

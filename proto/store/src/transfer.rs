@@ -22,7 +22,7 @@ pub async fn send(from: &Path, to: &Root, file: &StateFile) -> Result<Created> {
 
 /// Writes the content of a state file to `into`, which is created.
 pub async fn fetch(from: &Root, file: &StateFile, into: &Path) -> Result<()> {
-    let failed = |e| Error::new(Code::Unavailable, format!("cannot write `{}`: {e}", into.display()));
+    let failed = |e| crate::write_failed(into.display(), &e);
     let path = into.to_owned();
     let out = blocking(move || File::create(path)).await.map_err(failed)?;
     write(Source::new(Origin::Object(from.clone()), file), out, failed).await.map(drop)
@@ -60,7 +60,7 @@ pub async fn put(origin: Origin, to: &Root, file: &StateFile) -> Result<Created>
 
 async fn put_in_directory(source: Source, to: &Root, file: &StateFile, top: PathBuf) -> Result<Created> {
     let target = top.join(to.object(&file.path).as_ref());
-    let failed = |e| Error::new(Code::Unavailable, format!("cannot write `{}`: {e}", to.show(&file.path)));
+    let failed = |e| crate::write_failed(to.show(&file.path), &e);
     let path = target.clone();
     let part = blocking(move || Part::create(&path)).await.map_err(failed)?;
     let part = write(source, part, failed).await?;

@@ -1,7 +1,9 @@
 //! The worker's error: a code that indicates who has to act, and a human-readable message. Context is added once, where
 //! the affected object's name is known. Tasks do not log errors, but propagate them.
 
-pub use ef_proto::error::{Code, Error, causes};
+pub use ef_proto::error::{Code, Error, ErrorKind, ErrorSubject, causes};
+use std::any::Any;
+use std::fmt::Display;
 
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -17,20 +19,33 @@ pub trait Context<T> {
     fn internal(self, what: impl FnOnce() -> String) -> Result<T>;
 }
 
-impl<T, E: std::fmt::Display> Context<T> for std::result::Result<T, E> {
+/// Keeps the kind that the type of `cause` implies, such as a full disk.
+fn wrap<E: Display + 'static>(code: Code, what: String, cause: E) -> Error {
+    let any: &dyn Any = &cause;
+    let cause = cause.to_string();
+    let kind = match (any.downcast_ref::<std::io::Error>(), any.downcast_ref::<Error>()) {
+        (Some(error), _) => ErrorKind::of(error),
+        (_, Some(error)) => error.kind,
+        // RocksDB and Arrow pass the operating system's error on only as a string.
+        _ => (code == Code::Unavailable && cause.contains("No space left on device")).then_some(ErrorKind::DiskFull),
+    };
+    Error { kind, ..Error::new(code, format!("{what}: {cause}")) }
+}
+
+impl<T, E: Display + 'static> Context<T> for std::result::Result<T, E> {
     fn invalid(self, what: impl FnOnce() -> String) -> Result<T> {
-        self.map_err(|e| Error::new(Code::Invalid, format!("{}: {e}", what())))
+        self.map_err(|e| wrap(Code::Invalid, what(), e))
     }
 
     fn corrupt(self, what: impl FnOnce() -> String) -> Result<T> {
-        self.map_err(|e| Error::new(Code::Corrupt, format!("{}: {e}", what())))
+        self.map_err(|e| wrap(Code::Corrupt, what(), e))
     }
 
     fn unavailable(self, what: impl FnOnce() -> String) -> Result<T> {
-        self.map_err(|e| Error::new(Code::Unavailable, format!("{}: {e}", what())))
+        self.map_err(|e| wrap(Code::Unavailable, what(), e))
     }
 
     fn internal(self, what: impl FnOnce() -> String) -> Result<T> {
-        self.map_err(|e| Error::new(Code::Internal, format!("{}: {e}", what())))
+        self.map_err(|e| wrap(Code::Internal, what(), e))
     }
 }

@@ -97,7 +97,7 @@ pub fn sink(
         }
     };
     if enforcer.answers {
-        let away = |e: Error| Error::new(e.code, format!("the server of the sink is not reached: {e}"));
+        let away = |e: Error| e.with_message(format!("the server of the sink is not reached: {e}"));
         sink.reach(ANSWER).map_err(away)?;
     }
     Ok(enforced(sink, &spec.table, schema, enforcer.nulls))

@@ -9,7 +9,7 @@ use super::wiring::{Handle, Wiring, input_schemas, operator};
 use crate::config::{self, WorkerConfig};
 use crate::connector::sync::lock;
 use crate::connector::{self, Bridges, CommitPermit, Place, SinkRestore};
-use crate::error::{Code, Error, Result};
+use crate::error::{Code, Error, ErrorKind, Result};
 use crate::exchange::{Channel, Exchange, Outlet, Partitioner, Registration};
 use crate::expr::CalcProgram;
 use crate::metrics::{Metered, Obstacles, OperatorMetrics, Role, runs_task};
@@ -103,7 +103,10 @@ pub(super) async fn deploy(
     for (subtask, old) in to_download(&command, &plan, &wiring) {
         let name = format!("restore-{}-{}-{}", subtask.operator, subtask.index, old.index);
         let part = download_boxed(with.root.clone(), old, held.scratch.path().join(name)).await;
-        restored.entry(subtask).or_default().push(part.map_err(|e| (subtask.operator, e))?);
+        restored
+            .entry(subtask)
+            .or_default()
+            .push(part.map_err(|e| (subtask.operator, e.or_kind(ErrorKind::StateStore)))?);
     }
     // Opening stores and reading model files blocks, so keep it off the async runtime's threads.
     let build = move || Builder::new(&with, &command, &plan, wiring, held, restored, heirs)?.build();
@@ -219,7 +222,7 @@ impl<'a> Builder<'a> {
         let mut tasks = Vec::new();
         for root in self.wiring.roots() {
             let task = self.task(root);
-            let hide = |e: Error| (root.operator, Error::new(e.code, self.values.hidden().hide(&e.message)));
+            let hide = |e: Error| (root.operator, e.with_message(self.values.hidden().hide(&e.message)));
             let (control, task, subtasks) = task.map_err(hide)?;
             tasks.push((root, control, task, subtasks));
         }
@@ -393,7 +396,7 @@ impl<'a> Builder<'a> {
     fn node(&mut self, op: &'a Operator, index: u32, subtasks: &mut Vec<SubtaskId>) -> Result<Node> {
         let subtask = SubtaskId { operator: op.id, index };
         subtasks.push(subtask);
-        let named = |e: Error| Error::new(e.code, format!("in {}: {}", op.name, e.message));
+        let named = |e: Error| e.with_message(format!("in {}: {}", op.name, e.message));
         let blobs = self.blobs(op.id);
         let inputs = input_schemas(self.plan, op)?;
         let key_groups = range_of(index, op.parallelism, self.plan.max_parallelism);

@@ -12,8 +12,8 @@ use super::models::Models;
 use crate::config::WorkerConfig;
 use crate::connector::Bridges;
 use crate::connector::sync::lock;
-use crate::error::{Code, Error, Result};
-use crate::exchange::{Exchange, is_broken_channel};
+use crate::error::{Code, Error, ErrorKind, Result};
+use crate::exchange::Exchange;
 use crate::metrics::{Metered, Reporter};
 use crate::model::Generation;
 use crate::state::{Origin, Root, Staged, upload};
@@ -228,7 +228,8 @@ impl Agent {
         let (id, last) = (self.id.clone(), self.last.clone());
         let Means { config, clock, exchange, bridges } = self.means.clone();
         self.stage = Stage::Starting(tokio::spawn(async move {
-            let root = open(&command, &id).await.map_err(|error| (OperatorId(0), error))?;
+            let root =
+                open(&command, &id).await.map_err(|error| (OperatorId(0), error.or_kind(ErrorKind::StateStore)))?;
             let with = Deployment { id, config, clock, root: root.clone(), exchange, bridges, events: tasks, last };
             let (started, metered, models) = deploy(with, command).await?;
             Ok(Deployed { root, started, metered, models: models.map(Box::new) })
@@ -245,7 +246,7 @@ impl Agent {
             Err((operator, error)) => {
                 self.stage = Stage::Gone;
                 self.leaving = true;
-                vec![Event::Failed { operator, error }]
+                vec![Event::Failed { operator, error: error.or_kind(ErrorKind::Other) }]
             }
         }
     }
@@ -256,8 +257,12 @@ impl Agent {
                 let first = !self.leaving;
                 self.cancel();
                 // Report which operator caused the failure. A broken channel is not attributed to any.
-                let operator = if is_broken_channel(&error) { OperatorId(0) } else { operator };
-                if first { vec![Event::Failed { operator, error }] } else { Vec::new() }
+                let operator = if error.kind == Some(ErrorKind::BrokenChannel) { OperatorId(0) } else { operator };
+                if first {
+                    vec![Event::Failed { operator, error: error.or_kind(ErrorKind::Other) }]
+                } else {
+                    Vec::new()
+                }
             }
             _ if self.leaving => Vec::new(),
             TaskEvent::Snapshot { epoch, nodes } => {
@@ -280,7 +285,7 @@ impl Agent {
         let task = job.started.iter().find(|started| started.subtasks.contains(&subtask));
         let task = task.map(|task| (task.control.clone(), task.metrics.clone()));
         let metrics = job.metered.iter().find(|of| of.subtask == subtask).map(|of| of.metrics.clone());
-        let server = metrics.map(|metrics| metrics.obstacles.reporter()).unwrap_or_default();
+        let server = metrics.map(|metrics| metrics.obstacles.state_store_reporter()).unwrap_or_default();
         let (root, events) = (job.root.clone(), self.events.clone());
         let origin =
             Origin { operator: subtask.operator, subtask: subtask.index, incarnation: self.id.incarnation, epoch };
@@ -297,7 +302,7 @@ impl Agent {
                     (state.blob, state.contents) = (blob, contents);
                     Event::Acked { epoch, subtask, state }
                 }
-                Err(error) => Event::Declined { epoch, subtask, reason: error.message },
+                Err(error) => Event::Declined { epoch, subtask, reason: error.message, kind: error.kind },
             };
             // Send errors are ignored: the receiver of the ack has already stopped.
             let _ = events.send(event).await;

@@ -26,11 +26,3 @@ pub use partition::Partitioner;
 pub use registry::{Inbound, Incoming, Registration};
 pub use remote::{Dial, Exchange};
 pub use service::Timing;
-
-use crate::error::Error;
-
-/// Whether a task failed because a channel between two workers broke, rather than because of an operator.
-pub fn is_broken_channel(error: &Error) -> bool {
-    let behind = error.message.split_once("the channel ").map_or("", |(_, behind)| behind);
-    behind.contains(" broke: ")
-}

@@ -6,7 +6,7 @@
 use super::inlet::{Inlet, Refused, Word};
 use super::registry::{Claimed, Registry};
 use crate::codec::{Payload, decode};
-use crate::error::{Code, Error};
+use crate::error::{Code, Error, ErrorKind};
 use crate::frame::{Barrier, Frame};
 use ef_proto::ids::{Epoch, WorkerId};
 use ef_proto::wire::generated::exchange as wire;
@@ -200,7 +200,7 @@ impl Receiving {
     fn fail(&mut self, code: Code, reason: &str) {
         self.over = true;
         let message = format!("the channel from {} broke: {reason}", self.claimed.incoming.from);
-        self.claimed.inlet.fail(self.claimed.channel, Error::new(code, message));
+        self.claimed.inlet.fail(self.claimed.channel, Error::new(code, message).or_kind(ErrorKind::BrokenChannel));
     }
 }
 

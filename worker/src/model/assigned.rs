@@ -8,6 +8,7 @@ use super::runner::Runner;
 use super::{shared, trial};
 use crate::connector::sync::lock;
 use crate::error::{Code, Error, Result};
+use ef_proto::error::ErrorSubject;
 use ef_proto::ids::OperatorId;
 use ef_proto::model::{Assignment, Pinned, Served};
 use ef_proto::plan::{Model, OperatorKind};
@@ -107,7 +108,8 @@ impl Generation {
                     if found != 0 && found != wanted {
                         let message =
                             format!("version {number} of `{model}` has a profile of {found} inputs, not of {wanted}");
-                        return Err(Error::invalid(message));
+                        return Err(Error::invalid(message)
+                            .about(ErrorSubject::Model { name: model.clone(), version: *number }));
                     }
                 }
                 _ => {}
@@ -126,7 +128,7 @@ async fn runner(registry: &Registry, name: &str, declared: &Model, version: &Pin
     let load = async {
         let turn = FETCHING.acquire().await.expect("it is never closed");
         let file = registry.file(&version.sha256).await.map_err(|error| match error.code {
-            Code::NotFound => Error::new(error.code, format!("{error}; register the same file again, under any name")),
+            Code::NotFound => error.with_message(format!("{error}; register the same file again, under any name")),
             _ => error,
         })?;
         let (answer, answered) = oneshot::channel();
@@ -140,8 +142,11 @@ async fn runner(registry: &Registry, name: &str, declared: &Model, version: &Pin
         LOADER.try_send(Box::new(work)).map_err(|_| gone())?;
         answered.await.map_err(|_| gone())?
     };
-    load.await
-        .map_err(|error: Error| Error::new(error.code, format!("version {} of `{name}`: {error}", version.number)))
+    load.await.map_err(|error: Error| {
+        error
+            .with_message(format!("version {} of `{name}`: {error}", version.number))
+            .about(ErrorSubject::Model { name: name.into(), version: version.number })
+    })
 }
 
 impl Offered {

@@ -255,7 +255,7 @@ impl Runner {
             let size = if plan.takes_any_rows() { to - from } else { *size };
             let Runner { name, ports, names, feed, shapes, bounds, .. } = self;
             let inputs = binding::tensors(*feed, ports, shapes, args, valid.as_ref(), from..to, size)
-                .map_err(|e| Error::new(e.code, format!("model `{name}`: {e}")))?;
+                .map_err(|e| e.with_message(format!("model `{name}`: {e}")))?;
             let found = plan.run(inputs).invalid(|| format!("model `{name}`"))?;
             for ((column, bound), width) in columns.iter_mut().zip(bounds).zip(&mut widths) {
                 let tensor = &found[bound.output];

@@ -434,7 +434,7 @@ fn count_dropped(operator: &dyn Operator, metrics: &OperatorMetrics) {
 
 /// Creates a failure exit, with the operator's name added to the error message.
 pub(super) fn failed(subtask: SubtaskId, name: &str, error: Error) -> Exit {
-    Exit::Failed(subtask.operator, Error::new(error.code, format!("in {name}: {}", error.message)))
+    Exit::Failed(subtask.operator, error.with_message(format!("in {name}: {}", error.message)))
 }
 
 /// Like [`failed`], for an error while emitting rows. A downstream operator's error already has that operator's name.

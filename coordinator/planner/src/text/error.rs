@@ -5,6 +5,7 @@
 use std::fmt::{self, Display};
 
 use datafusion_common::DataFusionError;
+use ef_proto::error::{Error, ErrorSubject};
 
 /// A range in the SQL file, with lines and columns counted from 1. `UNKNOWN` is all 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -96,6 +97,18 @@ impl PlannerError {
 }
 
 impl std::error::Error for PlannerError {}
+
+impl From<PlannerError> for Error {
+    fn from(error: PlannerError) -> Error {
+        let invalid = Error::invalid(error.to_string());
+        if error.line == 0 {
+            return invalid;
+        }
+        let rest_of_line = error.fragment.chars().count().saturating_sub(error.column.saturating_sub(1) as usize);
+        let width = error.width.clamp(1, rest_of_line.max(1));
+        invalid.about(ErrorSubject::Sql { line: error.line, column: error.column, width })
+    }
+}
 
 /// Wraps the error so that it can pass through DataFusion; `from_datafusion` unwraps it.
 impl From<PlannerError> for DataFusionError {

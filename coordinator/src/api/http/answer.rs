@@ -7,7 +7,7 @@ use axum::extract::FromRequestParts;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response as Page};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{Code, Error, ErrorSubject};
 use ef_proto::wire::code_name;
 use serde_json::json;
 use std::convert::Infallible;
@@ -55,19 +55,11 @@ pub fn status(code: Code) -> StatusCode {
 impl IntoResponse for Refusal {
     fn into_response(self) -> Page {
         let mut body = json!({ "code": code_name(self.0.code), "message": self.0.message });
-        if let Some((line, column, width)) = place(&self.0.message) {
+        if let Some(ErrorSubject::Sql { line, column, width }) = self.0.subject.as_deref() {
             body["place"] = json!({ "line": line, "column": column, "width": width });
         }
         (status(self.0.code), Json(body)).into_response()
     }
-}
-
-/// Extracts the line, column and underline width from an SQL error. Planner errors are passed between processes as
-/// strings: `line 3, column 14: message`, then the SQL line, then carets.
-fn place(message: &str) -> Option<(u64, u64, usize)> {
-    let (line, rest) = message.strip_prefix("line ")?.split_once(", column ")?;
-    let carets = rest.lines().map(str::trim).rfind(|line| !line.is_empty() && line.bytes().all(|byte| byte == b'^'));
-    Some((line.parse().ok()?, rest.split_once(':')?.0.parse().ok()?, carets.map_or(1, str::len)))
 }
 
 pub type Answer<T> = Result<Json<T>, Refusal>;

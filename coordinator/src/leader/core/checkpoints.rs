@@ -5,7 +5,8 @@ use super::{Core, Effect};
 use crate::insight::traces::Step as Traced;
 use crate::meta::{CheckpointRecord, Command, JobState};
 use ef_proto::checkpoint::{Manifest, OperatorState, StateFile};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{Code, Error, ErrorKind};
+use ef_proto::failure::JobFailure;
 use ef_proto::ids::{Epoch, JobId, OperatorId};
 use ef_proto::machine::checkpoint::{Action, Cause, Checkpoints, Event as Step, Parts};
 use ef_proto::rpc;
@@ -142,8 +143,9 @@ impl Core {
             let reason = error.message;
             if error.code == Code::Conflict {
                 let reason = format!("the manifest of checkpoint {epoch}: {reason}");
-                return self.end(job, JobState::Failed, reason, now);
+                return self.fail(job, JobFailure::new(ErrorKind::StateStore, reason), now);
             }
+            self.note_checkpoint_error(job, error.kind);
             return self.step_machine(job, Step::ManifestFailed { epoch, reason }, now);
         }
         let Some(run) = self.runs.get_mut(job).filter(|run| !run.is_over()) else { return };
@@ -244,12 +246,19 @@ impl Core {
         let (all, sinks) = (run.subtasks(None), sinks(&run.plan));
         let machine = Checkpoints::new(run.config.clone(), all, sinks, Some(run.machine.last()));
         run.machine = machine.retaining(meta.checkpoints.iter().map(|record| record.epoch)).paused();
+        let failure = JobFailure::new(run.checkpoint_error, cause);
         let wanted = !run.savepoints.is_empty() || meta.pending.is_some();
         let regions: Vec<u32> = (0..run.tasks.regions).collect();
         if wanted {
             self.request_checkpoint(job, now); // the new state machine has lost the old one's pending requests
         }
-        self.regions_failed(job, &regions, cause, true, now);
+        self.regions_failed(job, &regions, failure, true, now);
+    }
+
+    pub(super) fn note_checkpoint_error(&mut self, job: &JobId, kind: Option<ErrorKind>) {
+        if let Some(run) = self.runs.get_mut(job) {
+            run.checkpoint_error = kind.unwrap_or(ErrorKind::StateStore);
+        }
     }
 }
 

@@ -3,17 +3,24 @@
 use super::Core;
 use super::run::{End, RegionPhase};
 use crate::meta::{Command, JobState, Stopping};
+use ef_proto::failure::JobFailure;
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::rpc;
 
 impl Core {
     /// Proposes the job's final state, unless one was proposed already.
     pub(super) fn end(&mut self, job: &JobId, state: JobState, reason: String, now: u64) {
-        let Some(run) = self.runs.get_mut(job) else { return };
-        if !run.is_over() {
-            run.end = End::Decided;
-            self.propose(Command::State { job: job.clone(), at_ms: now, state, reason });
-        }
+        self.propose_end(job, Command::State { job: job.clone(), at_ms: now, state, reason, detail: None });
+    }
+
+    pub(super) fn fail(&mut self, job: &JobId, failure: JobFailure, now: u64) {
+        self.propose_end(job, Command::failure(job, now, JobState::Failed, failure));
+    }
+
+    fn propose_end(&mut self, job: &JobId, command: Command) {
+        let Some(run) = self.runs.get_mut(job).filter(|run| !run.is_over()) else { return };
+        run.end = End::Decided;
+        self.propose(command);
     }
 
     /// Finishes a job whose sources have all ended and whose sinks have committed the last checkpoint.

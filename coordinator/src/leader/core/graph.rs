@@ -51,6 +51,7 @@ impl Core {
             state: job.state,
             reason: if reason.is_empty() { &job.cause } else { &reason },
             waits,
+            cause: self.reason_kind(job, run),
             is_changing: job.pending.is_some(),
             checkpoint: last.map(|record| view::checkpoint_path(job, record.epoch)),
             loads,

@@ -23,9 +23,9 @@ impl Core {
             Look::Graph { job } => Seen::Graph(self.graph(self.job(&job)?, now)?),
             Look::Subtasks { job, operator } => Seen::Subtasks(self.show_subtasks(self.job(&job)?, &operator, now)?),
             Look::Rows { job, operator } => Seen::Rows(self.table_rows(&job, &operator, now)?),
-            Look::Failures { job } => Seen::Failures(Failures {
-                failures: failures::failures(self.job(&job)?.events.iter().map(view::event)),
-            }),
+            Look::Failures { job } => {
+                Seen::Failures(Failures { failures: failures::failures(&self.job(&job)?.events) })
+            }
             Look::Logs { job } => Seen::Logs(LogLines { lines: self.logs(&job, "", 0, LOG_LINES)? }),
             Look::Traces { job } => Seen::Traces(self.traces(std::iter::once(self.job(&job)?), |_| true)),
             Look::EndedTraces(within) => {

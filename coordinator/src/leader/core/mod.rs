@@ -49,6 +49,7 @@ use crate::meta::{Change, Command, Meta, Submitted};
 use crate::planner::Cut;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{Code, Error};
+use ef_proto::failure::JobFailure;
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{Epoch, JobId, WorkerId};
 use ef_proto::place::Tier;
@@ -481,7 +482,7 @@ impl Core {
         for (number, worker) in overdue {
             let timeout = self.config.heartbeat_timeout_ms;
             let cause = format!("worker `{worker}` has not connected to run its tasks within {timeout} ms");
-            self.region_failed(job, number, cause, now);
+            self.region_failed(job, number, JobFailure::worker_lost(&worker, cause), now);
         }
         self.step_machine(job, ef_proto::machine::checkpoint::Event::Tick, now);
         self.steer(job, now);

@@ -8,7 +8,9 @@ use super::run::{CheckpointPhase, Run};
 use super::{Core, RequestId};
 use crate::leader::mailbox::{Desired, ModelJob, Refusal, Response};
 use crate::meta::{Assigned, Command, Job, JobState};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::ErrorSubject;
+use ef_proto::error::{Code, Error, ErrorKind};
+use ef_proto::failure::JobFailure;
 use ef_proto::features::Feature;
 use ef_proto::ids::{DeploymentId, JobId, WorkerId};
 use ef_proto::machine::checkpoint::Cause;
@@ -127,7 +129,11 @@ impl Core {
             None => {}
             Some(Ok(models)) if models == current.models => return true,
             Some(Err(reason)) if self.config.alone => {
-                self.end(id, JobState::Failed, format!("{reason}; --registry DIR names the registry"), now);
+                self.fail(
+                    id,
+                    JobFailure::new(ErrorKind::Other, format!("{reason}; --registry DIR names the registry")),
+                    now,
+                );
             }
             Some(Err(reason)) => self.pend(id, reason, now),
             Some(Ok(models)) => {
@@ -231,17 +237,25 @@ impl Core {
             return self.steer(&id, now);
         };
         let is_final = matches!(error.code, Code::Invalid | Code::Corrupt);
+        let (model, version) = match error.subject.as_deref() {
+            Some(ErrorSubject::Model { name, version }) => (Some(name.as_str()), *version),
+            _ => (None, 0),
+        };
         let reason = match self.config.alone {
-            true => error.message,
+            true => error.message.clone(),
             false => format!("worker `{}`: {}", by.1, super::workers::cut(&error.message)),
         };
         // Reject only the models that the error names, so that the job's other models still switch.
         let new = || next.models.iter().filter(|served| !job.scoring.current.models.contains(served));
         let is_named = |served: &&Served| {
-            Reference::parse(&served.reference).is_some_and(|it| reason.contains(&format!("of `{}`", it.model)))
+            Reference::parse(&served.reference).is_some_and(|it| match model {
+                Some(model) => it.model == model,
+                // A worker of release 0.1.0 names the model only in its message.
+                None => reason.contains(&format!("of `{}`", it.model)),
+            })
         };
         for served in new().filter(|served| is_named(served) || !new().any(|other| is_named(&other))) {
-            let refusal = Refusal { served: served.clone(), reason: reason.clone(), is_final };
+            let refusal = Refusal { served: served.clone(), version, reason: reason.clone(), is_final };
             run.switch.refusals.retain(|(known, _)| known.served.reference != served.reference);
             run.switch.refusals.push((refusal, if is_final { u64::MAX } else { now + AGAIN_MS }));
         }
@@ -270,7 +284,13 @@ impl Core {
         run.switch.is_torn = false;
         let regions = run.regions_with_models();
         let cause = "the checkpoint at which its models were to switch has not completed".to_string();
-        self.restart(job, &regions, cause, super::regions::Restart::After(TORN_MS), now);
+        self.restart(
+            job,
+            &regions,
+            JobFailure::new(ErrorKind::Other, cause),
+            super::regions::Restart::After(TORN_MS),
+            now,
+        );
     }
 
     /// Replies with the jobs that use the registry: immediately if they have changed or `at_once` is set, otherwise on

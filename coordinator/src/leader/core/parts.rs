@@ -185,7 +185,7 @@ impl Core {
             JobState::Stopping => self.end(id, JobState::Finished, "stopped".into(), now),
             _ => {
                 let (state, reason) = (JobState::Running, String::new());
-                self.propose(Command::State { job: id.clone(), at_ms: now, state, reason });
+                self.propose(Command::State { job: id.clone(), at_ms: now, state, reason, detail: None });
             }
         }
     }

@@ -6,7 +6,8 @@ use crate::manifests::savepoint;
 use crate::meta::{Command, Deployed, JobState};
 use crate::scheduler::{Placed, Unplaceable, WorkerView, place};
 use ef_proto::checkpoint::Manifest;
-use ef_proto::error::Error;
+use ef_proto::error::{Error, ErrorKind};
+use ef_proto::failure::JobFailure;
 use ef_proto::ids::{Epoch, Incarnation, JobId, WorkerId};
 use ef_proto::plan::{Plan, Task, Tasks};
 use ef_proto::rpc::{self, OrderBody, Placement};
@@ -102,7 +103,7 @@ impl Core {
         let Some(run) = self.runs.get_mut(job).filter(|run| !known && run.reported_reason != reason) else { return };
         run.reported_reason.clone_from(&reason);
         let state = JobState::Pending;
-        self.propose(Command::State { job: job.clone(), at_ms: now, state, reason });
+        self.propose(Command::State { job: job.clone(), at_ms: now, state, reason, detail: None });
     }
 
     /// Deploys regions once the log has committed their placement.
@@ -201,8 +202,8 @@ impl Core {
                 let known =
                     self.meta.jobs.get(job).is_none_or(|job| job.reason == reason || job.state == JobState::Stopping);
                 if !known {
-                    let state = JobState::Restarting;
-                    self.propose(Command::State { job: job.clone(), at_ms: now, state, reason });
+                    let failure = JobFailure::new(error.kind.unwrap_or(ErrorKind::StateStore), reason);
+                    self.propose(Command::failure(job, now, JobState::Restarting, failure));
                 }
             }
         }

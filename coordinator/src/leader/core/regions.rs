@@ -7,6 +7,8 @@ use super::run::{
 };
 use super::{Core, standstill};
 use crate::meta::{Command, JobState};
+use ef_proto::error::ErrorKind;
+use ef_proto::failure::JobFailure;
 use ef_proto::features::Feature;
 use ef_proto::ids::{DeploymentId, Epoch, JobId, SubtaskId, WorkerId};
 use ef_proto::job_config::{JobConfig, Restarts};
@@ -49,8 +51,7 @@ impl Core {
             // The plan was valid at submission, so a newer version of EdgeFlow must have written it.
             Err(error) => {
                 let reason = format!("its plan cannot be read: {error}");
-                let state = JobState::Failed;
-                self.propose(Command::State { job: id.clone(), at_ms: now, state, reason });
+                self.propose(Command::failure(id, now, JobState::Failed, JobFailure::new(ErrorKind::Other, reason)));
                 return;
             }
         };
@@ -98,6 +99,7 @@ impl Core {
             trial_requested_ms: 0,
             history: VecDeque::new(),
             failed: 0,
+            checkpoint_error: ErrorKind::StateStore,
             loads: BTreeMap::new(),
             past: old.as_ref().map(Run::lost).unwrap_or_default(),
             times: BTreeMap::new(),
@@ -165,7 +167,7 @@ impl Core {
         }
         self.prepare_again(job, worker);
         for (number, cause) in lost {
-            self.region_failed(job, number, cause.clone(), now);
+            self.region_failed(job, number, JobFailure::worker_lost(worker, cause.clone()), now);
         }
     }
 
@@ -208,7 +210,7 @@ impl Core {
             self.stop_sources(job, now);
         } else if meta.state != JobState::Running {
             let (state, reason) = (JobState::Running, String::new());
-            self.propose(Command::State { job: job.clone(), at_ms: now, state, reason });
+            self.propose(Command::State { job: job.clone(), at_ms: now, state, reason, detail: None });
         }
         // No checkpoint may be in flight when the plan changes. For a revision on trial, `end_trial` requests the first
         // checkpoint.
@@ -218,17 +220,17 @@ impl Core {
     }
 
     /// Cancels a failed region's tasks. After a delay they restart from the latest completed checkpoint.
-    pub(super) fn region_failed(&mut self, job: &JobId, number: u32, cause: String, now: u64) {
+    pub(super) fn region_failed(&mut self, job: &JobId, number: u32, cause: JobFailure, now: u64) {
         self.regions_failed(job, &[number], cause, false, now);
     }
 
     /// Restarts failed regions. `blamed` means that the job's SQL may be the cause; a revision on trial is then rolled
     /// back to the previous one.
-    pub(super) fn regions_failed(&mut self, job: &JobId, numbers: &[u32], cause: String, blamed: bool, now: u64) {
+    pub(super) fn regions_failed(&mut self, job: &JobId, numbers: &[u32], cause: JobFailure, blamed: bool, now: u64) {
         self.restart(job, numbers, cause, Restart::Failure { blamed }, now);
     }
 
-    pub(super) fn restart(&mut self, job: &JobId, numbers: &[u32], cause: String, why: Restart, now: u64) {
+    pub(super) fn restart(&mut self, job: &JobId, numbers: &[u32], cause: JobFailure, why: Restart, now: u64) {
         let blamed = why == Restart::Failure { blamed: true };
         let chance: f64 = self.chance.random();
         let on_trial = self.meta.jobs.get(job).is_some_and(|job| job.before.is_some());
@@ -273,12 +275,13 @@ impl Core {
                 self.send(&worker, OrderBody::Command { deployment, command: rpc::Command::Cancel });
             }
         }
-        self.step_machine(job, Step::Restarting { subtasks, reason: cause.clone() }, now);
+        self.step_machine(job, Step::Restarting { subtasks, reason: cause.message.clone() }, now);
         match delay {
             Some(delay_ms) => {
-                self.propose(Command::Restart { job: job.clone(), at_ms: now, regions, cause, delay_ms, back });
+                let (cause, detail) = (cause.message, Some(cause.detail));
+                self.propose(Command::Restart { job: job.clone(), at_ms: now, regions, cause, detail, delay_ms, back });
             }
-            None => self.end(job, JobState::Failed, cause, now),
+            None => self.fail(job, cause, now),
         }
     }
 }

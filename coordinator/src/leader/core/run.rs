@@ -6,6 +6,7 @@ use super::observe::Observed;
 use crate::meta::Deployed;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::counters::{Counter, Counts};
+use ef_proto::error::ErrorKind;
 use ef_proto::ids::{DeploymentId, Epoch, JobId, OperatorId, SubtaskId, WorkerId};
 use ef_proto::job_config::Restarts;
 use ef_proto::machine::checkpoint::{Cause, Checkpoints, Config};
@@ -55,6 +56,8 @@ pub struct Run {
     pub trial_requested_ms: u64,
     pub history: VecDeque<CheckpointView>,
     pub failed: u64,
+    /// The kind of error with which the newest checkpoint was declined or not stored.
+    pub checkpoint_error: ErrorKind,
     /// The newest counters of each subtask.
     pub loads: BTreeMap<SubtaskId, SubtaskLoad>,
     /// Losses that subtasks counted before they restarted.

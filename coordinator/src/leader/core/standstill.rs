@@ -5,6 +5,7 @@ use super::Core;
 use super::run::{CheckpointPhase, End, InFlight, Run};
 use super::sites::reads_here;
 use crate::meta::{Command, Job, JobState};
+use ef_proto::error::ErrorKind;
 use ef_proto::ids::{JobId, OperatorId};
 use ef_proto::rpc::SubtaskLoad;
 use ef_proto::standstill::{Kind, Standstill, Watch, at_sites, event_time, failure, obstacle, since};
@@ -39,7 +40,7 @@ impl Core {
             return run.watch.forget();
         }
         if !matches!(job.state, JobState::Running | JobState::Stopping) {
-            let failure = (!job.cause.is_empty()).then(|| failure(&job.cause));
+            let failure = (!job.cause.is_empty()).then(|| failure(&job.cause, job.failure_kind()));
             return run.watch.away(failure, now);
         }
         let mut clocks = std::mem::take(&mut run.clocks);
@@ -141,7 +142,7 @@ fn fail(run: &Run, job: &Job, now: u64) -> Option<Standstill> {
     let failure = tried.find_map(|view| view.result.as_ref()?.as_ref().err())?;
     let shown: String = failure.chars().take(FAILURE_CHARS_MAX).collect();
     let text = format!("no checkpoint has completed since {}: {shown}", since(last_ms));
-    Some(Standstill::new(Kind::Checkpoint, "", text))
+    Some(Standstill::new(Kind::Checkpoint, "", text).caused_by(run.checkpoint_error))
 }
 
 fn takes_long(run: &Run, job: &Job, now: u64) -> Option<Standstill> {
@@ -165,5 +166,7 @@ fn takes_long(run: &Run, job: &Job, now: u64) -> Option<Standstill> {
         CheckpointPhase::Collects => shown.join(", "),
     };
     let text = format!("checkpoint {epoch} waits for {waits_for} since {}", since(*triggered_at_ms));
-    Some(Standstill::new(Kind::Checkpoint, "", text))
+    let cause =
+        if matches!(phase, CheckpointPhase::Collects) { ErrorKind::Backpressure } else { ErrorKind::StateStore };
+    Some(Standstill::new(Kind::Checkpoint, "", text).caused_by(cause))
 }

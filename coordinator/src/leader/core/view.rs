@@ -8,7 +8,7 @@ use crate::manifests::contents;
 use crate::meta::{self, CheckpointRecord, JobState};
 use ef_proto::checkpoint::{Manifest, OperatorState, path};
 use ef_proto::counters::Counter;
-use ef_proto::error::Error;
+use ef_proto::error::{Error, ErrorKind};
 use ef_proto::ids::{Epoch, JobId, SubtaskId, WorkerId};
 use ef_proto::plan::{self, Plan};
 use ef_proto::standstill::{Kind, Standstill, failure};
@@ -40,7 +40,9 @@ fn waits(job: &meta::Job, stands: Option<&Standstill>) -> Option<Kind> {
     match job.state {
         _ if job.is_held() => None,
         JobState::Pending => Some(Kind::Workers),
-        JobState::Restarting | JobState::Deploying if !job.cause.is_empty() => Some(failure(&job.cause).kind),
+        JobState::Restarting | JobState::Deploying if !job.cause.is_empty() => {
+            Some(failure(&job.cause, job.failure_kind()).kind)
+        }
         _ => stands.map(|stands| stands.kind),
     }
 }
@@ -126,6 +128,14 @@ impl Core {
             _ => &job.reason,
         };
         (reason.clone(), waits(job, stands))
+    }
+
+    /// The kind of error behind [`Core::reason`].
+    pub(super) fn reason_kind(&self, job: &meta::Job, run: Option<&Run>) -> ErrorKind {
+        match job.state {
+            JobState::Failed | JobState::Restarting | JobState::Deploying => job.failure_kind(),
+            _ => run.and_then(|run| run.watch.now()).map_or(ErrorKind::Other, |stall| stall.cause),
+        }
     }
 
     fn show_job(&self, job: &meta::Job) -> Job {

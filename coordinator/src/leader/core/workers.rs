@@ -4,10 +4,12 @@ use super::{Core, Effect};
 use crate::leader::SessionId;
 use crate::scheduler::WorkerView;
 use ef_proto::counters::Counter;
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{Code, Error, ErrorKind};
+use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{DeploymentId, JobId, OperatorId, WorkerId};
 use ef_proto::machine::checkpoint::Event as Step;
+use ef_proto::plan::OperatorKind;
 use ef_proto::plan::OperatorKind;
 use ef_proto::rpc::{Command, Event, Held, Hello, Load, LogLine, OrderBody, Report, SubtaskLoad};
 use std::collections::{BTreeMap, VecDeque};
@@ -278,7 +280,7 @@ impl Core {
     fn worker_lost(&mut self, worker: &WorkerId, now: u64) {
         let cause = format!("worker `{worker}` is lost: no heartbeat for {} ms", self.config.heartbeat_timeout_ms);
         for (job, region) in self.regions_on(worker) {
-            self.region_failed(&job, region, cause.clone(), now);
+            self.region_failed(&job, region, JobFailure::worker_lost(worker, cause.clone()), now);
         }
     }
 
@@ -315,15 +317,18 @@ impl Core {
         let step = match event {
             Event::Running => return self.worker_runs(job, deployment.region, worker, now),
             Event::Failed { operator, error } => {
-                let cause = self.named(job, worker, operator, &error);
+                let cause = self.task_failure(job, worker, operator, &error);
                 return self.regions_failed(job, &[deployment.region], cause, operator != OperatorId(0), now);
             }
             Event::Stopped => {
                 let cause = format!("tasks on worker `{worker}` have left");
-                return self.region_failed(job, deployment.region, cause, now);
+                return self.region_failed(job, deployment.region, JobFailure::worker_lost(worker, cause), now);
             }
             Event::Acked { epoch, subtask, state } => Step::Acked { epoch, subtask, state },
-            Event::Declined { epoch, subtask, reason } => Step::Declined { epoch, subtask, reason },
+            Event::Declined { epoch, subtask, reason, kind } => {
+                self.note_checkpoint_error(job, kind);
+                Step::Declined { epoch, subtask, reason }
+            }
             Event::Committed { epoch, subtask } => Step::Committed { epoch, subtask },
             Event::Ended { subtask } => Step::SubtaskEnded { subtask },
             Event::CheckpointWanted => Step::Request,
@@ -335,15 +340,27 @@ impl Core {
         self.step_machine(job, step, now);
     }
 
-    pub(super) fn named(&self, job: &JobId, worker: &WorkerId, operator: OperatorId, error: &Error) -> String {
-        if self.config.alone {
-            return error.message.clone();
-        }
-        let name = self.runs.get(job).and_then(|run| run.plan.operator(operator)).map(|op| op.name.clone());
-        match name.filter(|name| !error.message.contains(name.as_str())) {
-            Some(name) => format!("{name} on worker `{worker}`: {}", cut(&error.message)),
-            None => format!("on worker `{worker}`: {}", cut(&error.message)),
-        }
+    fn task_failure(&self, job: &JobId, worker: &WorkerId, operator: OperatorId, error: &Error) -> JobFailure {
+        let op = self.runs.get(job).and_then(|run| run.plan.operator(operator));
+        let name = op.map_or("", |op| op.name.as_str());
+        let text = if self.config.alone { error.message.clone() } else { cut(&error.message) };
+        let message = match () {
+            _ if self.config.alone => text.clone(),
+            // The worker has named the operator already.
+            _ if error.message.contains(name) => format!("on worker `{worker}`: {text}"),
+            _ => format!("{name} on worker `{worker}`: {text}"),
+        };
+        let kind = match error.kind {
+            // A worker of release 0.1.0 sends no kind.
+            None => FailureDetail::from_legacy_message(&message).kind,
+            Some(ErrorKind::Other) if op.is_some_and(|op| matches!(op.kind, OperatorKind::Source(_))) => {
+                ErrorKind::Input
+            }
+            Some(kind) => kind,
+        };
+        let error = text.strip_prefix(&format!("in {name}: ")).unwrap_or(&text).to_string();
+        let worker = if self.config.alone { String::new() } else { worker.to_string() };
+        JobFailure { message, detail: FailureDetail { kind, worker, operator: name.into(), error } }
     }
 }
 

@@ -10,8 +10,7 @@ use std::collections::BTreeMap;
 /// Plans on a blocking thread, because the planner is slow and deeply recursive.
 pub async fn plan_here(PlanRequest { sql, vars, models, options }: PlanRequest) -> Result<Planned, Error> {
     let options = serde_json::from_str(&options).map_err(|e| Error::invalid(format!("the planner's options: {e}")))?;
-    let work =
-        move || planner::plan_part(&sql, &vars, options, &Models(models)).map_err(|e| Error::invalid(e.to_string()));
+    let work = move || planner::plan_part(&sql, &vars, options, &Models(models)).map_err(Error::from);
     tokio::task::spawn_blocking(work).await.map_err(|e| Error::new(Code::Internal, format!("planning: {e}")))?
 }
 

@@ -7,7 +7,7 @@ use crate::planner::bridges::{self, Bridge, Bridges};
 use crate::planner::{self, Cut, PlanOptions, Planned, VERSION};
 use ef_proto::checkpoint::Contents;
 use ef_proto::connector::{SITE, SinkConnector, crossing, sent_as};
-use ef_proto::error::{Code, Error};
+use ef_proto::error::{Code, Error, ErrorKind};
 use ef_proto::ids::{JobId, OperatorId};
 use ef_proto::place::{Constraint, Tier};
 use ef_proto::plan::{self, Heir, Operator, OperatorKind, Plan};
@@ -192,7 +192,7 @@ pub fn check_state(left: &Left) -> Result<()> {
         "sites hold state of operators that the new revision does not have there: {}; keep that part of the \
          SQL as it was, or leave that state behind with --allow-non-restored-state",
         lost.join(", ")
-    )))
+    )).or_kind(ErrorKind::StateLoss))
 }
 
 /// The state that each site would lose or hand over to another operator, according to its last report.
@@ -291,7 +291,7 @@ pub fn check_tables(old: &Bridges, new: &Bridges) -> Result<()> {
     Err(Error::invalid(format!(
         "rows that wait at sites are for {tables}, and would not reach all of them; submit what is new as a job of its own, or \
          leave the rows behind with --allow-non-restored-state"
-    )))
+    )).or_kind(ErrorKind::StateLoss))
 }
 
 /// Rejects a revision that adds a NOT NULL column for which rows of the old revision have no value: all rows buffered

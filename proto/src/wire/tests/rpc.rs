@@ -180,7 +180,12 @@ fn event(g: &mut Generator) -> Event {
     match g.below(8) {
         0 => Event::Running,
         1 => Event::Acked { epoch, subtask: subtask(g), state: subtask_state(g) },
-        2 => Event::Declined { epoch, subtask: subtask(g), reason: g.text() },
+        2 => Event::Declined {
+            epoch,
+            subtask: subtask(g),
+            reason: g.text(),
+            kind: Some(crate::error::ErrorKind::DiskFull),
+        },
         3 => Event::Committed { epoch, subtask: subtask(g) },
         4 => Event::Ended { subtask: subtask(g) },
         5 if g.flag() => Event::Prepared {

@@ -37,7 +37,7 @@ pub(super) async fn enrol(
     let mut last = Error::new(Code::Unavailable, "no coordinator is known");
     for url in urls {
         match ask(url, way, request.clone()).await {
-            Err(error) if passes(&error) => last = Error::new(error.code, format!("{url}: {}", error.message)),
+            Err(error) if passes(&error) => last = error.with_message(format!("{url}: {}", error.message)),
             decided => return decided,
         }
     }
@@ -120,7 +120,7 @@ impl Newcomer<'_> {
             true => error,
             false => {
                 let (kind, name) = (self.role.name(), self.name);
-                Error::new(error.code, format!("{kind} `{name}` cannot join: {}", error.message))
+                error.with_message(format!("{kind} `{name}` cannot join: {}", error.message))
             }
         };
         enrol(self.urls, way, (self.role, self.name), key, &self.token.reveal()).await.map_err(refused)

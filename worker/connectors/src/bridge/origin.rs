@@ -7,7 +7,7 @@ use std::path::Path;
 
 /// Rewinds the log with id `known` to its state at a checkpoint, where it ended before record `end`.
 pub fn go_back(name: &str, log: &Path, size: Size, known: Option<u64>, end: u64) -> Result<Journal<Directory>> {
-    let failed = |error: Error| Error::new(error.code, format!("{name}: {error}"));
+    let failed = |error: Error| error.with_message(format!("{name}: {error}"));
     let open = || -> Result<Journal<Directory>> {
         let directory = Directory::open(log).unavailable(|| format!("log `{}`", log.display()))?;
         Ok(Journal::open(directory, chance(), size)?.0)

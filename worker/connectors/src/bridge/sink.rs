@@ -137,7 +137,7 @@ impl BridgeSink {
         let log = directory.join("log");
         let own = Identity::read(directory)?;
         if let Some(own) = &own {
-            own.check(options).map_err(|error| Error::new(error.code, format!("{name}: {error}")))?;
+            own.check(options).map_err(|error| error.with_message(format!("{name}: {error}")))?;
         }
         // Ignore the position in a savepoint of another site's job: its rows stay with that site.
         let position = position.filter(|position| own.is_some() || position.identity.check(options).is_ok());

@@ -243,7 +243,7 @@ impl<S: Service> Web<S> {
         let body = self.service.body(parcel, &mut headers);
         let sent = self.client.request(self.target.method.clone(), url).headers(headers).body(body).send().await;
         let response = sent.map_err(|error| {
-            let Error { code, message } = http::failed(error);
+            let Error { code, message, .. } = http::failed(error);
             let why = format!("{}: {}", self.at(), masks.hide(&message));
             if code == Code::Invalid { Outcome::Failed(Error::invalid(why)) } else { again(why) }
         })?;

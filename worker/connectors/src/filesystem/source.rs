@@ -85,7 +85,7 @@ impl FilesystemSource {
         restored: &[Vec<u8>],
         clock: Clock,
     ) -> Result<FilesystemSource> {
-        let in_table = |error: Error| Error::new(error.code, format!("table \"{}\": {}", source.table, error.message));
+        let in_table = |error: Error| error.with_message(format!("table \"{}\": {}", source.table, error.message));
         Self::open(source, options, place, restored, clock).map_err(in_table)
     }
 

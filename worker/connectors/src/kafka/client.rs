@@ -33,7 +33,7 @@ pub fn config(client: &KafkaClient, of: For, secrets: &Secrets) -> Result<Client
     config.set("allow.auto.create.topics", "false");
     config.set("enable.metrics.push", "false");
     for (name, value) in client.properties_for(of) {
-        let named = |error: Error| Error::new(error.code, format!("'properties.{name}': {}", error.message));
+        let named = |error: Error| error.with_message(format!("'properties.{name}': {}", error.message));
         let value = secrets.reveal(value).map_err(named)?;
         if name == "sasl.jaas.config" {
             let (username, password) =

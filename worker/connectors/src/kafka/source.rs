@@ -52,7 +52,7 @@ pub fn source(
 }
 
 fn within(name: &str, error: Error) -> Error {
-    Error::new(error.code, format!("{name}: {}", error.message))
+    error.with_message(format!("{name}: {}", error.message))
 }
 
 struct Lane {

@@ -167,7 +167,7 @@ impl From<Error> for Failure {
 
 /// The failure of a request that got no response.
 fn lost(error: Error) -> Failure {
-    Error::new(error.code, format!("http: {}", error.message)).into()
+    error.with_message(format!("http: {}", error.message)).into()
 }
 
 impl Http {

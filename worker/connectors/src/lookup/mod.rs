@@ -109,7 +109,7 @@ impl Shared {
     /// Prefixes the error with the table and the key.
     fn failed(&self, key: &[String], error: Error) -> Error {
         let pairs: Vec<String> = self.names.iter().zip(key).map(|(name, text)| format!("{name} = '{text}'")).collect();
-        Error::new(error.code, format!("lookup of table `{}`, {}: {}", self.table, pairs.join(", "), error.message))
+        error.with_message(format!("lookup of table `{}`, {}: {}", self.table, pairs.join(", "), error.message))
     }
 }
 
@@ -118,7 +118,7 @@ impl Shared {
 fn given_up(attempts: &Attempts, error: Error) -> Error {
     match attempts.failures {
         0 | 1 => error,
-        count => Error::new(error.code, format!("{} (after {count} attempts)", error.message)),
+        count => error.with_message(format!("{} (after {count} attempts)", error.message)),
     }
 }
 

@@ -49,6 +49,7 @@ pub struct Reporter {
     number: u64,
     /// Lets a caller that clears the stall reason with each row avoid the lock.
     is_met: AtomicBool,
+    is_state_store: bool,
 }
 
 impl Obstacles {
@@ -64,7 +65,14 @@ impl Obstacles {
     pub fn reporter(&self) -> Reporter {
         let mut known = lock(&self.0.known);
         known.next += 1;
-        Reporter { obstacles: self.clone(), number: known.next, is_met: AtomicBool::new(false) }
+        Reporter { obstacles: self.clone(), number: known.next, is_met: AtomicBool::new(false), is_state_store: false }
+    }
+
+    /// A reporter for the state store, which needs another remedy than the server of a table.
+    pub fn state_store_reporter(&self) -> Reporter {
+        let mut reporter = self.reporter();
+        reporter.is_state_store = true;
+        reporter
     }
 
     /// The most severe stall reason, and of equally severe ones the oldest.
@@ -87,7 +95,7 @@ impl Reporter {
             met.obstacle.kind == kind && lasts
         });
         let Some(met) = same else {
-            let obstacle = Obstacle { kind, what, since_ms: now_ms };
+            let obstacle = Obstacle { kind, what, since_ms: now_ms, is_state_store: self.is_state_store };
             known.met.insert(self.number, Met { obstacle, gone_ms: None });
             return;
         };
@@ -178,7 +186,7 @@ mod tests {
     }
 
     fn said(obstacles: &Obstacles) -> Option<(ObstacleKind, String, u64)> {
-        obstacles.worst().map(|Obstacle { kind, what, since_ms }| (kind, what, since_ms))
+        obstacles.worst().map(|Obstacle { kind, what, since_ms, .. }| (kind, what, since_ms))
     }
 
     #[test]

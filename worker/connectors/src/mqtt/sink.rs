@@ -47,7 +47,7 @@ impl MqttSink {
         changelog: bool,
         place: &Place,
     ) -> Result<MqttSink> {
-        let in_table = |error: Error| Error::new(error.code, format!("table \"{}\": {}", place.table, error.message));
+        let in_table = |error: Error| error.with_message(format!("table \"{}\": {}", place.table, error.message));
         let pieces = MqttSink::pieces(options, schema).map_err(in_table)?;
         let client_id = match (&options.connection.client_id, place.index) {
             (Some(given), 0) => given.clone(),

@@ -275,7 +275,7 @@ fn open_log(
     // The log has no file before its first message, and afterwards always keeps its last file.
     let is_new = !directory.exists();
     let disk = Directory::open(directory).unavailable(shown)?;
-    let in_log = |error: Error| Error::new(error.code, format!("{}: {}", shown(), error.message));
+    let in_log = |error: Error| error.with_message(format!("{}: {}", shown(), error.message));
     // A log that had no message at the checkpoint keeps the id that the checkpoint names.
     let known = old.filter(|old| old.next == 0 && !is_new).and_then(|old| old.log);
     // A log that is created after a checkpoint has an id that is derived from the checkpoint. If the job is killed

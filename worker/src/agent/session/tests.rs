@@ -126,7 +126,7 @@ fn possibly_lost_reports_are_resent_on_a_new_stream() {
     let mut talk = Talk::new();
     talk.running(1);
     let committed = |epoch| rpc::Event::Committed { epoch: Epoch(epoch), subtask: subtask(0) };
-    let declined = rpc::Event::Declined { epoch: Epoch(3), subtask: subtask(1), reason: "full".into() };
+    let declined = rpc::Event::Declined { epoch: Epoch(3), subtask: subtask(1), reason: "full".into(), kind: None };
     let ended = rpc::Event::Ended { subtask: subtask(1) };
     for event in [committed(1), committed(2), acked(3, 0), declined.clone(), ended.clone()] {
         talk.event(1, event);

@@ -5,10 +5,10 @@ mod proxy;
 mod random;
 mod tls;
 
-use super::super::{Gate, Incoming, Received, SendError, gate, is_broken_channel};
+use super::super::{Gate, Incoming, Received, SendError, gate};
 use super::*;
 use crate::codec::{Compression, Encoder, Payload};
-use crate::error::{Code, Error};
+use crate::error::{Code, Error, ErrorKind};
 use crate::frame::{Barrier, Frame};
 use crate::testing::Nobody;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
@@ -147,14 +147,18 @@ fn send_on(remote: &Remote) -> SendError {
 
 fn reason(error: SendError) -> String {
     match error {
-        SendError::Failed(Error { code: Code::Unavailable, message }) => message,
+        SendError::Failed(Error { code: Code::Unavailable, message, kind: Some(ErrorKind::BrokenChannel), .. }) => {
+            message
+        }
         other => panic!("{other:?}"),
     }
 }
 
 fn failure(gate: &Gate<()>) -> String {
     match next(gate) {
-        Received::Failed(Error { code: Code::Unavailable, message }) => message,
+        Received::Failed(Error { code: Code::Unavailable, message, kind: Some(ErrorKind::BrokenChannel), .. }) => {
+            message
+        }
         other => panic!("{other:?}"),
     }
 }
@@ -307,11 +311,6 @@ fn cut_connection_fails_both_sides_and_names_the_other() {
     let (sender, receiver) = broken(Proxy::cut);
     assert!(sender.contains("Sink(t)/0 on worker w2 at 127.0.0.1:"), "{sender}");
     assert!(receiver.contains("Source(t)/0 on worker w1"), "{receiver}");
-    // The error as a task would report it.
-    for message in [sender, receiver] {
-        assert!(is_broken_channel(&Error::new(Code::Unavailable, format!("in Sink(t): {message}"))), "{message}");
-    }
-    assert!(!is_broken_channel(&Error::invalid("the broker broke: the channel")));
 }
 
 #[test]

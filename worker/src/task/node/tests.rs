@@ -150,7 +150,7 @@ struct Explains;
 
 impl Operator for Explains {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut Scope<'_>) -> Result<()> {
-        scope.out.emit(batch).map_err(|error| Error::new(error.code, format!("window 7: {error}")))
+        scope.out.emit(batch).map_err(|error| error.with_message(format!("window 7: {error}")))
     }
 }
 

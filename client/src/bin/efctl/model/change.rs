@@ -150,7 +150,12 @@ async fn switched(args: &Common, alias: &str, registry: &Models, session: &mut S
     let refuses = |model: &ModelDescription, used: &ModelUse| {
         let wanted = models::state(model).aliases.get(alias).copied().unwrap_or(0);
         // The refusal may still refer to an earlier version.
-        used.state == "REFUSED" && used.reason.contains(&format!("version {wanted} of"))
+        used.state == "REFUSED"
+            && match used.refused_version {
+                // Release 0.1.0 names the version only in the reason.
+                0 => used.reason.contains(&format!("version {wanted} of")),
+                refused => refused == wanted,
+            }
     };
     let is_done =
         |model: &ModelDescription| open(model).iter().all(|used| used.state == "AWAY" || refuses(model, used));

@@ -71,7 +71,7 @@ pub async fn register(args: Register, registry: &Models, session: &mut Session) 
     let Register { model, file: path, profile, columns, like, tolerance, dry_run, output } = args;
     ef_proto::model::check_name("model", &model).map_err(Exit::Usage)?;
     let file = read(&path)?;
-    let unfit = |error: Error| Exit::from(Error::new(error.code, format!("{}: {error}", path.display())));
+    let unfit = |error: Error| Exit::from(error.with_message(format!("{}: {error}", path.display())));
     let signature = trial::check(None, &file).map_err(unfit)?;
     let rows = profile.map(|profile| samples::read(&profile, &columns)).transpose()?.unwrap_or_default();
     let runner = (!columns.is_empty()).then(|| Runner::of_learner(&file, columns.len())).transpose().map_err(unfit)?;

@@ -10,9 +10,7 @@ use crate::functions::LIBRARY;
 use crate::functions::names::{known_names, theirs_by_flink_name};
 use crate::logical::opaque::{self, Form as Opaque};
 use crate::logical::udf::{self, Functions};
-use crate::text::build::{
-    arguments, binary, call, cast, is_literal, literal_number, nested, number, string, unit,
-};
+use crate::text::build::{arguments, binary, call, cast, is_literal, literal_number, nested, number, string, unit};
 use crate::text::error::{PlannerError, near};
 use crate::text::token::{span, unsupported};
 use crate::text::{interval, limits, types};

@@ -105,7 +105,13 @@ impl Core {
         run.end = End::AwaitsSites { requested_ms: if requests { now } else { requested_ms } };
         if run.reported_reason != reason {
             run.reported_reason.clone_from(&reason);
-            self.propose(Command::State { job: job.clone(), at_ms: now, state: JobState::Stopping, reason });
+            self.propose(Command::State {
+                job: job.clone(),
+                at_ms: now,
+                state: JobState::Stopping,
+                reason,
+                detail: None,
+            });
         }
         if requests {
             self.request_checkpoint(job, now);

@@ -73,7 +73,7 @@ fn failed_checkpoint_is_aborted_everywhere_and_its_epoch_not_reused() {
     cluster.worker("w2").acks = false;
     cluster.pass(1_000);
     let subtask = cluster.core.runs.values().next().expect("one job").machine.missing()[0];
-    cluster.says("w2", COUNTS, Event::Declined { epoch: Epoch(1), subtask, reason: "disk full".into() });
+    cluster.says("w2", COUNTS, Event::Declined { epoch: Epoch(1), subtask, reason: "disk full".into(), kind: None });
     assert_eq!(cluster.lines("abort 1").len(), 4, "{:#?}", cluster.transcript);
     // A checkpoint that one worker does not acknowledge times out.
     cluster.pass(1_000);

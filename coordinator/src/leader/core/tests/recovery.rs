@@ -252,7 +252,7 @@ fn worker_that_comes_back_in_time_keeps_its_tasks_and_learns_what_it_has_missed(
     cluster.hang_up("w2");
     cluster.pass(1_000);
     let subtask = cluster.core.runs[&JobId("j".into())].machine.missing()[0];
-    cluster.says("w1", COUNTS, Event::Declined { epoch: Epoch(3), subtask, reason: "disk full".into() });
+    cluster.says("w1", COUNTS, Event::Declined { epoch: Epoch(3), subtask, reason: "disk full".into(), kind: None });
     assert_eq!(cluster.job("j").restarts, 1, "one failed checkpoint is one too many here");
     cluster.forget();
     cluster.dial("w2");
@@ -268,7 +268,7 @@ fn reconnected_worker_is_notified_of_a_failed_checkpoint() {
     cluster.hang_up("w2");
     cluster.pass(1_000);
     let subtask = cluster.core.runs[&JobId("j".into())].machine.missing()[0];
-    cluster.says("w1", COUNTS, Event::Declined { epoch: Epoch(1), subtask, reason: "disk full".into() });
+    cluster.says("w1", COUNTS, Event::Declined { epoch: Epoch(1), subtask, reason: "disk full".into(), kind: None });
     cluster.forget();
     cluster.dial("w2");
     assert_eq!(cluster.lines("w2: abort 1").len(), 2, "{:#?}", cluster.transcript);

@@ -109,7 +109,7 @@ fn rescale_is_aborted_if_its_checkpoint_fails_but_not_if_interrupted() {
     cluster.ask(rescale(1));
     let subtask = cluster.core.runs.values().next().expect("one job").machine.missing()[0];
     let epoch = cluster.core.runs.values().next().expect("one job").machine.last();
-    let declined = ef_proto::rpc::Event::Declined { epoch, subtask, reason: "disk full".into() };
+    let declined = ef_proto::rpc::Event::Declined { epoch, subtask, reason: "disk full".into(), kind: None };
     cluster.says("w1", COPIES, declined);
     let job = cluster.job("j");
     assert!(job.pending.is_none(), "{:#?}", job.events);

@@ -58,7 +58,7 @@ impl Whose {
             return Error::invalid(format!("{}: {what}: its {why}", self.name));
         }
         let error = client::explain(error, &what, &self.bootstrap, context.last().as_ref());
-        Error::new(error.code, format!("{}: {}", self.name, error.message))
+        error.with_message(format!("{}: {}", self.name, error.message))
     }
 
     /// Classifies a Kafka error. `record`: see [`Whose::explain`].
