@@ -1,10 +1,40 @@
-//! Enables identical code folding when the small efctl is linked, which makes the binary 8 % smaller.
-//!
-//! Only lld supports this, and rustc ships lld for one target. Builds with Kafka or RocksDB are not folded: C and C++
-//! libraries may compare function addresses, which Rust code does not rely on.
+//! Records the commit for `efctl version`, and sets linker options.
+
+use std::process::Command;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    println!("cargo::rustc-env=EDGEFLOW_COMMIT={}", commit().as_deref().unwrap_or("unknown"));
+    fold_identical_code();
+}
+
+/// The commit that is checked out. Sources without a repository can name theirs in `EDGEFLOW_COMMIT`.
+fn commit() -> Option<String> {
+    println!("cargo::rerun-if-env-changed=EDGEFLOW_COMMIT");
+    if let Ok(commit) = std::env::var("EDGEFLOW_COMMIT") {
+        return Some(commit);
+    }
+    // Sources that were unpacked inside another repository must not report its commit.
+    git(&["ls-files", "--error-unmatch", "build.rs"])?;
+    // Every commit and checkout appends to the reflog. Cargo would rerun this script each time for a missing file.
+    for file in ["HEAD", "logs/HEAD"] {
+        if let Some(path) = git(&["rev-parse", "--git-path", file]).filter(|path| std::path::Path::new(path).exists()) {
+            println!("cargo::rerun-if-changed={path}");
+        }
+    }
+    git(&["rev-parse", "--short=8", "HEAD"])
+}
+
+fn git(args: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(args).output().ok().filter(|output| output.status.success())?;
+    Some(String::from_utf8(output.stdout).ok()?.trim().to_string())
+}
+
+/// Folds functions with the same machine code when the small efctl is linked, which saves 8 % of its file.
+///
+/// Only lld does that, and rustc ships it for one target. Binaries with Kafka or RocksDB are left as they are: C and C++
+/// libraries may distinguish functions by their address, Rust does not.
+fn fold_identical_code() {
     let is = |name: &str, value: &str| std::env::var(name).is_ok_and(|found| found == value);
     let target = is("CARGO_CFG_TARGET_ARCH", "x86_64")
         && is("CARGO_CFG_TARGET_OS", "linux")

@@ -144,7 +144,8 @@ const WORKER: &[(&str, &[&str])] = &[
     ("exchange", &["config", "barrier", "model", "state"]),
     ("task", &["config", "barrier", "model", "state", "operator", "exchange"]),
     ("agent", &["config", "barrier", "model", "state", "operator", "exchange", "task", "clock"]),
-    ("program", &["agent", "clock", "config", "model"]),
+    ("faults", &["config"]),
+    ("program", &["agent", "clock", "config", "faults", "model"]),
     ("testing", &[]),
 ];
 

@@ -80,6 +80,7 @@ pub struct RunOptions {
     /// None: the directory in `EDGEFLOW_SECRETS_DIR`.
     pub secrets_dir: Option<PathBuf>,
     /// Injects a bug for tests: sinks publish before the checkpoint has completed.
+    #[doc(hidden)]
     pub commit_early: bool,
 }
 

@@ -94,7 +94,8 @@ impl Tls {
 
     pub fn lives(&self) -> Lives {
         let all = |life| Lives { coordinator: life, worker: life, site: life };
-        let life = std::env::var(TEST_LIFE).ok().and_then(|text| parse_duration_ms(&text));
+        let planted = if cfg!(feature = "failpoints") { std::env::var(TEST_LIFE).ok() } else { None };
+        let life = planted.and_then(|text| parse_duration_ms(&text));
         life.map(Duration::from_millis).map_or_else(Lives::default, all)
     }
 }

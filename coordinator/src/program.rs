@@ -51,10 +51,12 @@ struct Args {
     #[command(flatten)]
     log: LogFlags,
     /// For the project's own tests: do not cancel the deployment that a new one replaces
-    #[arg(long, hide = true)]
+    #[cfg_attr(feature = "failpoints", arg(long, hide = true))]
+    #[cfg_attr(not(feature = "failpoints"), arg(skip))]
     test_skip_fence: bool,
     /// For the project's own tests: reuse epochs
-    #[arg(long, hide = true)]
+    #[cfg_attr(feature = "failpoints", arg(long, hide = true))]
+    #[cfg_attr(not(feature = "failpoints"), arg(skip))]
     test_reuse_epoch: bool,
 }
 

@@ -6,6 +6,8 @@ pub mod barrier;
 pub mod clock;
 pub mod config;
 pub mod exchange;
+#[cfg(feature = "program")]
+mod faults;
 pub mod learn;
 pub mod model;
 pub mod operator;

@@ -4,8 +4,8 @@
 use crate::agent::identity::Files;
 use crate::agent::{Coordinator, Given, Host, Logs, Ready, check_id, nonce};
 use crate::clock::Clock;
-use crate::config::{Bugs, KafkaBugs, Positions};
 use crate::error::{Code, Context, Error, Result};
+use crate::faults::FaultFlags;
 use crate::secrets::Secrets;
 use crate::{config, resources};
 use clap::Parser;
@@ -88,27 +88,9 @@ struct Args {
     insecure: bool,
     #[command(flatten)]
     log: LogFlags,
-    /// For the project's own tests: the version that the worker reports
-    #[arg(long, hide = true, default_value = env!("CARGO_PKG_VERSION"))]
-    test_version: String,
-    /// For the project's own tests: publish before the checkpoint has completed
-    #[arg(long, hide = true)]
-    test_commit_before_completion: bool,
-    /// For the project's own tests: sources do not rewind to their checkpoint
-    #[arg(long, hide = true)]
-    test_skip_replay: bool,
-    #[arg(long, hide = true)]
-    test_switch_at_once: bool,
-    /// For the project's own tests: bugs of the exactly-once Kafka sink
-    #[arg(long, hide = true)]
-    test_kafka_no_marker: bool,
-    #[arg(long, hide = true)]
-    test_kafka_blind_retry: bool,
-    #[arg(long, hide = true)]
-    test_kafka_no_fence: bool,
-    /// For the project's own tests: drop the success response of every fifth commit
-    #[arg(long, hide = true)]
-    test_kafka_lose_answers: bool,
+    #[cfg_attr(feature = "failpoints", command(flatten))]
+    #[cfg_attr(not(feature = "failpoints"), arg(skip))]
+    faults: FaultFlags,
 }
 
 fn id(text: &str) -> std::result::Result<String, String> {
@@ -179,7 +161,7 @@ fn run(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<usize> {
         let identity = Hello {
             worker: worker.clone(),
             boot: nonce(),
-            version: args.test_version.clone(),
+            version: args.faults.version(),
             tier,
             site,
             labels,
@@ -191,17 +173,7 @@ fn run(args: Args, clock: Arc<Clock>, logs: Logs) -> Result<usize> {
         };
         let line = format!("ready worker={worker} data={}", identity.data_address);
         tracing::info!(worker = %worker, slots = identity.slots, memory_bytes, "connecting to {}", urls.join(", "));
-        let bugs = Bugs {
-            commit_early: args.test_commit_before_completion,
-            skip_replay: args.test_skip_replay.then(Positions::default),
-            switch_at_once: args.test_switch_at_once,
-            kafka: KafkaBugs {
-                no_marker: args.test_kafka_no_marker,
-                blind_retry: args.test_kafka_blind_retry,
-                no_fence: args.test_kafka_no_fence,
-                lose_answers: args.test_kafka_lose_answers,
-            },
-        };
+        let bugs = args.faults.bugs();
         let secrets = Secrets::given(args.secrets_dir);
         let time = clock.clone();
         let task_clock = Arc::new(move || time.now_ms());

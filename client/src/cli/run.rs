@@ -4,7 +4,7 @@ use super::exit::Exit;
 use crate::embedded::{Ended, Resume, RunOptions};
 use crate::output::tell;
 use crate::resources;
-use crate::service::TEST_COMMIT_EARLY;
+use crate::service::{TEST_COMMIT_EARLY, is_planted};
 use ef_coordinator::flags::Labels;
 use ef_proto::plan::Plan;
 use ef_worker::config;
@@ -62,7 +62,7 @@ impl Flags {
             resume,
             memory_bytes,
             secrets_dir: self.secrets_dir.clone(),
-            commit_early: std::env::var_os(TEST_COMMIT_EARLY).is_some(),
+            commit_early: is_planted(TEST_COMMIT_EARLY),
         };
         Ok((options, labels))
     }

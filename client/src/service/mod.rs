@@ -29,6 +29,12 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 pub const TEST_COMMIT_EARLY: &str = "EDGEFLOW_TEST_COMMIT_BEFORE_COMPLETION";
 const TEST_SKIP_REPLAY: &str = "EDGEFLOW_TEST_SKIP_REPLAY";
 
+/// Whether a test has planted a bug with this environment variable. Always false without the cargo feature `failpoints`.
+#[inline(always)]
+pub(crate) fn is_planted(variable: &str) -> bool {
+    cfg!(feature = "failpoints") && std::env::var_os(variable).is_some()
+}
+
 /// Prepares a process for running jobs: raises its open file limit to the maximum, and releases memory used only at startup.
 pub fn prepare_process() {
     code::release_after_start();
@@ -141,8 +147,8 @@ impl Service {
             resumable: true,
             seen: None,
             bugs: Bugs {
-                commit_early: std::env::var_os(TEST_COMMIT_EARLY).is_some(),
-                skip_replay: std::env::var_os(TEST_SKIP_REPLAY).map(|_| Positions::default()),
+                commit_early: is_planted(TEST_COMMIT_EARLY),
+                skip_replay: is_planted(TEST_SKIP_REPLAY).then(Positions::default),
                 ..Bugs::default()
             },
         };

@@ -14,5 +14,10 @@ pub fn run() -> Result<(), Exit> {
     } else {
         "client only"
     };
-    exit::print(&format!("efctl {} ({build})\n", env!("CARGO_PKG_VERSION")))
+    let failpoints = if cfg!(feature = "failpoints") { "; with failpoints, for tests only" } else { "" };
+    exit::print(&format!(
+        "efctl {} ({build}{failpoints}), commit {}\n",
+        env!("CARGO_PKG_VERSION"),
+        env!("EDGEFLOW_COMMIT")
+    ))
 }
