@@ -33,8 +33,9 @@ fn workers_of(placement: &[(String, Vec<String>)]) -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "needs ../shared"]
 fn hot_items_on_two_workers_match_recorded_output() {
-    let Some(shared) = shared::folder() else { return };
+    let shared = shared::folder();
     let nexmark = shared.join("nexmark");
     let work = tempfile::tempdir().expect("a temporary directory");
     let events = shared::text(&nexmark.join("events_100k.ndjson.gz"));

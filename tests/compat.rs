@@ -5,21 +5,23 @@
 use ef_tests::cluster::{Cluster, Options};
 use ef_tests::ctl::{Ctl, newest_savepoint};
 use ef_tests::process::{Host, Process, binary};
+use ef_tests::servers::ports;
 use ef_tests::table::{Object, add_up, json, objects};
 use ef_tests::wait::PATIENCE;
-use ef_tests::{Run, shared};
+use ef_tests::{Run, program, shared};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The folder with a release's samples; None in a clone without `../shared`.
-fn samples(release: &str) -> Option<PathBuf> {
-    Some(shared::folder()?.join("compat").join(release))
+fn samples(release: &str) -> PathBuf {
+    shared::folder().join("compat").join(release)
 }
 
 const FIRST: &str = "1-fb8fb5d";
 /// The release whose samples have state of joins, OVER, Top-N, patterns, sessions and sites.
 const SECOND: &str = "2-87444d9";
+/// With time-series aggregates, learners, a model registry and a device.
+const THIRD: &str = "3-1729d1c9";
 
 fn unpack(archive: &Path, into: &Path) {
     let status = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(into).status().expect("tar is there");
@@ -50,8 +52,9 @@ fn assert_whole(what: &str, found: &[String], expected: &[String]) {
 }
 
 #[test]
+#[ignore = "needs ../shared"]
 fn format_1_state_directories_resume_with_recorded_output() {
-    let Some(samples) = samples(FIRST) else { return };
+    let samples = samples(FIRST);
     let expected = lines(&shared::text(&samples.join("expected.ndjson.gz")));
     let work = tempfile::tempdir().expect("a temporary directory");
     unpack(&samples.join("run.tar.gz"), work.path());
@@ -78,8 +81,9 @@ fn rows_of(directory: &Path, tables: &[&str]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs ../shared"]
 fn state_of_every_operator_resumes_with_recorded_output() {
-    let Some(samples) = samples(SECOND) else { return };
+    let samples = samples(SECOND);
     const TABLES: [&str; 7] = ["interval", "over", "pattern", "session", "top", "version", "window"];
     let expected = lines(&shared::text(&samples.join("expected.ndjson.gz")));
     let counts = |text: &str| -> BTreeMap<u64, (u64, u64)> {
@@ -175,8 +179,9 @@ fn job_resumes_with_the_planner_edition_of_its_state() {
 const FLEET: &str = "/srv/edgeflow-compat-2";
 
 #[test]
+#[ignore = "needs ../shared"]
 fn cloud_and_site_resume_with_their_backlog() {
-    let Some(samples) = samples(SECOND) else { return };
+    let samples = samples(SECOND);
     let Some(home) = home(FLEET) else { return };
     let expected = lines(&shared::text(&samples.join("fleet-expected.ndjson.gz")));
     unpack(&samples.join("fleet.tar.gz"), &home);
@@ -212,8 +217,9 @@ fn home(place: &str) -> Option<PathBuf> {
 const HOME: &str = "/srv/edgeflow-compat-1";
 
 #[test]
+#[ignore = "needs ../shared"]
 fn format_1_cluster_resumes_and_its_savepoint_starts_a_job() {
-    let Some(samples) = samples(FIRST) else { return };
+    let samples = samples(FIRST);
     let Some(home) = home(HOME) else { return };
     let expected = lines(&shared::text(&samples.join("expected.ndjson.gz")));
     unpack(&samples.join("cluster.tar.gz"), home.parent().expect("it has one"));
@@ -246,4 +252,76 @@ fn format_1_cluster_resumes_and_its_savepoint_starts_a_job() {
     assert!(again.iter().all(|row| expected.binary_search(row).is_ok()), "only recorded rows come out of it");
     drop(cluster);
     std::fs::remove_dir_all(home).expect("ours");
+}
+
+/// The published rows of every table below `directory`.
+fn rows_of_all(directory: &Path) -> Vec<String> {
+    let names: Vec<String> = files(directory).map(|path| path.file_name().unwrap().to_string_lossy().into()).collect();
+    rows_of(directory, &names.iter().map(String::as_str).collect::<Vec<_>>())
+}
+
+/// Unpacks a sample of the third release, and checks that it was cut before its end. Returns its expected rows.
+fn unpack_third(archive: &str, expected: &str, outputs: &[&str], work: &Path) -> Vec<String> {
+    let expected = lines(&shared::text(&samples(THIRD).join(expected)));
+    unpack(&samples(THIRD).join(archive), work);
+    for out in outputs {
+        let before = rows_of_all(&work.join(out)).len();
+        assert!(before > 0 && before < expected.len(), "{out} has {before} rows of {}", expected.len());
+    }
+    expected
+}
+
+/// Starts `efctl serve` over a data directory in `work`.
+fn serve(work: &Path, data_dir: &str) -> (Process, String) {
+    let address = format!("127.0.0.1:{}", ports::free(1)[0]);
+    let mut command = Command::new(binary("efctl"));
+    command.args(["serve", "--data-dir", data_dir, "--listen", &address, "--http", "127.0.0.1:0"]).current_dir(work);
+    let mut process = Process::start("serve", command, work).expect("it starts");
+    process.ready(PATIENCE).unwrap_or_else(|e| panic!("{e:#}"));
+    (process, address)
+}
+
+#[test]
+#[ignore = "needs ../shared"]
+fn state_of_time_series_aggregates_and_learners_resumes() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let work = work.path();
+    let expected = unpack_third("run.tar.gz", "expected.ndjson.gz", &["out-memory", "out-rocksdb"], work);
+    std::fs::write(work.join("job.sql"), shared::text(&samples(THIRD).join("job.sql"))).expect("writable");
+    for backend in ["memory", "rocksdb"] {
+        let (out, state) = (format!("out-{backend}"), format!("state-{backend}"));
+        let run = Run::new(work, &["run", "job.sql", "--quiet", "--state-dir", &state]);
+        run.args(&["-D", &format!("backend={backend}"), "-D", &format!("out={out}")]).done().success();
+        assert_whole(backend, &rows_of_all(&work.join(&out)), &expected);
+    }
+}
+
+#[test]
+#[ignore = "needs ../shared"]
+fn service_with_a_model_registry_resumes() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let work = work.path();
+    let expected = unpack_third("serve.tar.gz", "serve-expected.ndjson.gz", &["out"], work);
+    let (_service, address) = serve(work, "data");
+    let ctl = Ctl::new(work, Host::loopback(), &address);
+    ctl.wait_state("score", "FINISHED", PATIENCE);
+    assert_whole("the service", &rows_of_all(&work.join("out")), &expected);
+    let history = ctl.efctl(&["model", "history", "wear"]).success().stdout;
+    assert!(history.contains("champion"), "{history}");
+}
+
+#[test]
+#[ignore = "needs ../shared"]
+fn device_resumes_with_a_new_binary_and_sends_its_backlog() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let work = work.path();
+    let expected = unpack_third("device.tar.gz", "device-expected.ndjson.gz", &["out"], work);
+    let build = Run::new(work, &["build", "motor.sql", "--tier", "device", "-o", "motor", "--runtime"]);
+    build.arg(program::runtime()).done().success();
+    let (_parent, address) = serve(work, "parent");
+    let mut command = Command::new(work.join("motor"));
+    command.args(["--state-dir", "device", "--parent", &address, "--site", "hall/motor-1"]).current_dir(work);
+    let _device = Process::start("device", command, work).expect("it starts");
+    Ctl::new(work, Host::loopback(), &address).wait_state("motor", "FINISHED", PATIENCE);
+    assert_whole("the device and its parent", &rows_of_all(&work.join("out")), &expected);
 }

@@ -129,8 +129,9 @@ impl Soak {
 }
 
 #[test]
+#[ignore = "takes an hour: `make soak`"]
 fn factories_with_a_fault_every_minute_need_no_more_as_time_goes_on() {
-    let Ok(seconds) = std::env::var("EDGEFLOW_SOAK") else { return };
+    let seconds = std::env::var("EDGEFLOW_SOAK").expect("`make soak` sets EDGEFLOW_SOAK");
     let seconds: u64 = seconds.parse().expect("EDGEFLOW_SOAK is a number of seconds");
     let seed = seed();
     let mut rng = SmallRng::seed_from_u64(seed);

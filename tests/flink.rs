@@ -18,8 +18,9 @@ const LOST_BY_FLINK: &[(&str, &str)] =
     &[("098", r#"{"k":"b","ts":"2026-01-01 00:00:01","v":5,"before_it":null,"two_before":-1,"step":null}"#)];
 
 #[test]
+#[ignore = "needs ../shared"]
 fn recorded_jobs_give_the_rows_that_flink_gave() {
-    let Some(shared) = shared::folder() else { return };
+    let shared = shared::folder();
     let mut cases: Vec<PathBuf> = std::fs::read_dir(shared.join("flink"))
         .expect("a folder")
         .map(|entry| entry.expect("readable").path())

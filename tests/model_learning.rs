@@ -8,16 +8,16 @@ use std::path::Path;
 const INPUTS: &str = "air DOUBLE, process DOUBLE, rpm DOUBLE, torque DOUBLE, wear DOUBLE, kind DOUBLE";
 const COLUMNS: &str = "DESCRIPTOR(air, process, rpm, torque, wear, kind)";
 
-fn ai4i() -> Option<String> {
-    Some(format!(
+fn ai4i() -> String {
+    format!(
         "CREATE TABLE raw (UDI INT, `Type` STRING, `Air temperature [K]` DOUBLE, `Process temperature [K]` DOUBLE,
            `Rotational speed [rpm]` DOUBLE, `Torque [Nm]` DOUBLE, `Tool wear [min]` DOUBLE, `Machine failure` INT)
          WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'csv', 'csv.header' = 'true');
          CREATE VIEW machines (id, kind, air, process, rpm, torque, wear, failed) AS
          SELECT UDI, POSITION(`Type` IN 'LMH') - 1, `Air temperature [K]`, `Process temperature [K]`, `Rotational speed [rpm]`,
            `Torque [Nm]`, `Tool wear [min]`, `Machine failure` FROM raw;",
-        shared::folder()?.join("data/ai4i2020.csv").display()
-    ))
+        shared::folder().join("data/ai4i2020.csv").display()
+    )
 }
 
 fn rows(work: &Path, sql: &str) -> Vec<Object> {
@@ -35,8 +35,9 @@ fn model(options: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs ../shared"]
 fn online_learners_have_the_scores_of_river() {
-    let (Some(ai4i), work) = (ai4i(), tempfile::tempdir().expect("a temporary directory")) else { return };
+    let (ai4i, work) = (ai4i(), tempfile::tempdir().expect("a temporary directory"));
     for (algorithm, river) in
         [("logistic-regression", [0.9666, 0.7922, 0.0824]), ("naive-bayes", [0.9553, 0.8514, 0.2411])]
     {
@@ -55,8 +56,9 @@ fn online_learners_have_the_scores_of_river() {
 }
 
 #[test]
+#[ignore = "needs ../shared"]
 fn trees_that_were_fitted_to_four_fifths_find_the_failures_of_the_rest() {
-    let (Some(ai4i), work) = (ai4i(), tempfile::tempdir().expect("a temporary directory")) else { return };
+    let (ai4i, work) = (ai4i(), tempfile::tempdir().expect("a temporary directory"));
     let text = format!("{ai4i} {}", model("'algorithm' = 'boosted-trees', 'publish.min-rows' = '8000'"));
     let part = |is: &str| format!("TABLE (SELECT * FROM machines WHERE MOD(id, 5) {is} 0), MODEL m");
     rows(work.path(), &format!("{text} SELECT COUNT(*) FROM ML_LEARN({}, DESCRIPTOR(failed), {COLUMNS});", part("<>")));

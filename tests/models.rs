@@ -29,8 +29,9 @@ fn check(models: &Path, ddl: &str, select: &str, expected: &str) -> usize {
 }
 
 #[test]
+#[ignore = "needs ../shared"]
 fn recorded_outputs_of_tree_mlp_and_convolution_are_met() {
-    let Some(shared) = shared::folder() else { return };
+    let shared = shared::folder();
     let models = shared.join("models").canonicalize().expect("it is there");
     let file = |name: &str| models.join(name).display().to_string();
     let ai4i = format!(

@@ -17,8 +17,9 @@ const SETTINGS: [(&str, &str); 4] = [("1", "memory"), ("4", "memory"), ("1", "ro
 const RECORDED: [&str; 8] = ["q0", "q1", "q2", "q3", "q5", "q7", "q7w", "q8"];
 
 #[test]
+#[ignore = "needs ../shared"]
 fn recorded_queries_give_their_rows_over_kills() {
-    let Some(shared) = shared::folder() else { return };
+    let shared = shared::folder();
     let nexmark = shared.join("nexmark");
     let seed = seed();
     let mut chance = SmallRng::seed_from_u64(seed);
@@ -46,8 +47,9 @@ fn recorded_queries_give_their_rows_over_kills() {
 }
 
 #[test]
+#[ignore = "needs ../shared"]
 fn recorded_queries_give_their_expected_rows() {
-    let Some(shared) = shared::folder() else { return };
+    let shared = shared::folder();
     let nexmark = shared.join("nexmark");
     let mut ran = 0;
     let work = tempfile::tempdir().expect("a temporary directory");

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 const SETTINGS: [(&str, &str); 4] = [("1", "memory"), ("4", "memory"), ("1", "rocksdb"), ("4", "rocksdb")];
 
 #[test]
+#[ignore = "needs ../shared"]
 fn recorded_series_give_their_expected_windows() {
-    let Some(shared) = shared::folder() else { return };
+    let shared = shared::folder();
     let sensor = shared.join("sensor");
     let work = tempfile::tempdir().expect("a temporary directory");
     let data = work.path().join("shared/sensor");

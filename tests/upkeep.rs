@@ -11,12 +11,6 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The binary before the upgrade: `EDGEFLOW_RELEASED` names the `efctl` of an earlier release. Without it the same
-/// steps run with the current binary.
-fn released() -> PathBuf {
-    std::env::var_os("EDGEFLOW_RELEASED").map_or_else(|| binary("efctl"), PathBuf::from)
-}
-
 /// An `efctl serve` that keeps its address across restarts, with its paths under `work`.
 struct Service {
     ctl: Ctl,
@@ -136,13 +130,27 @@ fn backup_is_restored_and_moved_and_leaves_the_original_alone() {
 }
 
 #[test]
-fn cloud_and_site_upgrade_and_roll_back() {
+fn cloud_and_site_restart_in_turn() {
+    replace_binaries(binary("efctl"));
+}
+
+#[test]
+#[ignore = "builds the last release: `make upgrade-test`"]
+fn upgrade_from_the_last_release_and_back() {
+    let released = PathBuf::from(std::env::var_os("EDGEFLOW_RELEASED").expect("`make upgrade-test` names the release"));
+    let version = |efctl: &Path| Command::new(efctl).arg("version").output().expect("efctl starts").stdout;
+    assert_ne!(version(&released), version(&binary("efctl")), "EDGEFLOW_RELEASED must be another release");
+    replace_binaries(released);
+}
+
+/// Replaces the binary `before` by this build in the cloud and at a site, and then back, while a job runs over both.
+fn replace_binaries(before: PathBuf) {
     let work = tempfile::tempdir().expect("a temporary directory");
     let at = |name: &str| {
         std::fs::create_dir(work.path().join(name)).expect("writable");
         Service::new(&work.path().join(name))
     };
-    let (mut cloud, mut site, before, now) = (at("cloud"), at("site"), released(), binary("efctl"));
+    let (mut cloud, mut site, now) = (at("cloud"), at("site"), binary("efctl"));
     cloud.start(&before, "data", &[]);
     let parent = format!("http://{}", cloud.address);
     site.start(&before, "data", &["--parent", &parent, "--site", "plant-a/line-1"]);

@@ -1,18 +1,15 @@
-//! The recorded cases in `../shared`, which a user's clone does not have. Tests run them whenever the folder exists,
-//! and print how many they ran.
+//! The recorded cases in `../shared`, which a public clone does not have. Tests that read them are marked
+//! `#[ignore = "needs ../shared"]`, and `make test` includes them when the folder exists.
 
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
-/// The folder beside the checkout; None in a user's clone. In CI (`CI=true`) it must be there.
-pub fn folder() -> Option<PathBuf> {
+/// The folder beside the checkout.
+#[track_caller]
+pub fn folder() -> PathBuf {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared");
-    if folder.is_dir() {
-        return Some(folder);
-    }
-    assert!(std::env::var_os("CI").is_none(), "the recorded cases are missing: {}", folder.display());
-    say("recorded cases: 0 ran (no ../shared beside this checkout)");
-    None
+    assert!(folder.is_dir(), "the recorded cases are missing: {}", folder.display());
+    folder
 }
 
 /// Prints a line that is shown even when the test passes, unlike the output of `println!`, which the test runner captures.

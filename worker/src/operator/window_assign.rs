@@ -294,7 +294,8 @@ mod tests {
             Arc::new(TimestampMillisecondArray::from(vec![i64::MIN, i64::MAX])),
         ];
         let batch = RecordBatch::try_new(input.to_arrow(), columns).expect("columns fit");
-        feed(&mut operator, batch);
+        let emitted = feed(&mut operator, batch);
+        assert!(emitted.0.is_empty(), "no window of these rows has both of its bounds within the range");
     }
 
     #[test]

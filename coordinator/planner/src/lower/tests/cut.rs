@@ -187,6 +187,7 @@ fn the_parts_of_a_job_make_the_whole_job_wherever_its_tables_are() {
 }
 
 #[test]
+#[ignore = "needs ../shared"]
 fn recorded_jobs_can_be_divided() {
     let shared = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared");
     let mut folders = vec![shared.join("cases"), shared.join("flink")];
@@ -204,7 +205,7 @@ fn recorded_jobs_can_be_divided() {
     }
     let results = texts.iter().map(|text| fits_together(&format!("SET 'tier' = 'gateway';\n{text}")));
     let divided = results.filter(|result| *result == Some(true)).count();
-    assert!(texts.is_empty() || divided > 10, "{divided} of {}", texts.len());
+    assert!(divided > 10, "{divided} of {}", texts.len());
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Tests of the evaluator: tables of cases for casts and functions, and a naive recomputation for the rest.
 
 mod casts;
-mod depth;
 mod functions;
 mod nested;
 mod operators;

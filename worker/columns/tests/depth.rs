@@ -1,13 +1,37 @@
 //! The deepest expression that a plan may hold fits on a task's stack, whatever its nodes are.
+//!
+//! This is an integration test so that it runs the optimized library: unoptimized code needs many times the stack.
 
-use super::*;
-use ef_proto::expr::DEPTH_MAX;
+use arrow_array::{ArrayRef, BooleanArray, Int64Array, RecordBatch, StringArray};
+use ef_columns::expr::{EvalContext, Program};
+use ef_proto::expr::{BinaryOp, DEPTH_MAX, Expr, ExprKind, Scalar, UnaryOp};
+use ef_proto::function::Builtin;
+use ef_proto::schema::{DataType, Field, Schema};
+use std::sync::Arc;
 
-/// Rust's default thread stack size, which tasks have. Unoptimised code needs several times as much, so `make test`
-/// sets a variable. `cargo test --release --package ef-worker depth` tests the real size.
-fn stack_bytes() -> usize {
-    let times = if std::env::var_os("EDGEFLOW_UNOPTIMISED").is_some() { 16 } else { 1 };
-    times * (2 << 20)
+/// Rust's default for a thread, which is what tasks have.
+const STACK_BYTES: usize = 2 << 20;
+
+fn int(value: i64) -> Expr {
+    Expr::literal(Scalar::Int(value), DataType::Int64)
+}
+
+fn text(value: &str) -> Expr {
+    Expr::literal(Scalar::String(value.into()), DataType::String)
+}
+
+fn binary(op: BinaryOp, left: Expr, right: Expr) -> Expr {
+    let ty = if op == BinaryOp::Add { DataType::Int64 } else { DataType::Boolean };
+    Expr::binary(op, left, right, ty)
+}
+
+fn not(input: Expr) -> Expr {
+    Expr { kind: ExprKind::Unary { op: UnaryOp::Not, input: input.into() }, ty: DataType::Boolean }
+}
+
+fn concat_x(input: Expr) -> Expr {
+    let kind = ExprKind::Call { function: Builtin::Concat.name().into(), args: vec![input, text("x")] };
+    Expr { kind, ty: DataType::String }
 }
 
 fn flag() -> Expr {
@@ -43,7 +67,7 @@ fn like_t(input: Expr) -> Expr {
 fn the_deepest_expressions_compile_and_evaluate_on_a_tasks_stack() {
     type Wrap = fn(Expr) -> Expr;
     let cases: [(&str, Expr, Wrap); 9] = [
-        ("NOT", flag(), |e| unary(UnaryOp::Not, e)),
+        ("NOT", flag(), not),
         ("OR", flag(), |e| binary(BinaryOp::Or, e, flag())),
         ("AND, to the right", flag(), |e| binary(BinaryOp::And, flag(), e)),
         ("+", number(), |e| binary(BinaryOp::Add, e, int(1))),
@@ -51,17 +75,18 @@ fn the_deepest_expressions_compile_and_evaluate_on_a_tasks_stack() {
         ("IN", flag(), not_in_true),
         ("CAST", number(), other_type),
         ("LIKE", flag(), like_t),
-        ("a builtin", Expr::column(0, DataType::String), |e| call(Builtin::Concat, vec![e, text("x")])),
+        ("a builtin", Expr::column(0, DataType::String), concat_x),
     ];
     for (name, leaf, wrap) in cases {
         let task = move || {
             let ty = leaf.ty.clone();
-            let values = match ty {
-                DataType::Boolean => vec![Scalar::Boolean(true), Scalar::Null, Scalar::Boolean(false)],
-                DataType::String => vec![Scalar::String("a".into()), Scalar::Null],
-                _ => vec![Scalar::Int(7), Scalar::Null, Scalar::Int(-7)],
+            let column: ArrayRef = match ty {
+                DataType::Boolean => Arc::new(BooleanArray::from(vec![Some(true), None, Some(false)])),
+                DataType::String => Arc::new(StringArray::from(vec![Some("a"), None, Some("t")])),
+                _ => Arc::new(Int64Array::from(vec![Some(7), None, Some(-7)])),
             };
-            let (schema, batch) = batch(vec![(&ty, column(&ty, &values))]);
+            let schema = Schema::new(vec![Field::new("c", ty, true)]);
+            let batch = RecordBatch::try_new(schema.to_arrow(), vec![column]).expect("a batch");
             let mut expr = leaf;
             loop {
                 let deeper = wrap(expr.clone());
@@ -71,9 +96,9 @@ fn the_deepest_expressions_compile_and_evaluate_on_a_tasks_stack() {
                 expr = deeper;
             }
             assert!(expr.depth() > DEPTH_MAX - 2, "{name} is {} deep", expr.depth());
-            evaluate(&expr, &schema, &batch).map(|_| ())
+            Program::compile(&expr, &schema)?.evaluate(&batch, &EvalContext::at(0)).map(|result| result.len())
         };
-        let task = std::thread::Builder::new().name(name.into()).stack_size(stack_bytes()).spawn(task);
-        assert_eq!(task.expect("a thread").join().expect("no overflow"), Ok(()), "{name}");
+        let task = std::thread::Builder::new().name(name.into()).stack_size(STACK_BYTES).spawn(task);
+        assert_eq!(task.expect("a thread").join().expect("no overflow"), Ok(3), "{name}");
     }
 }

@@ -1,0 +1,117 @@
+//! Scripts written against release 1729d1c9 keep working: every flag, option, route and metric that it had still exists. The
+//! lists are in `../shared/compat`.
+
+use ef_tests::cluster::{Cluster, Options};
+use ef_tests::fleet::Fleet;
+use ef_tests::fleet::jobs::await_sites;
+use ef_tests::process::{Host, binary};
+use ef_tests::seed::seed;
+use ef_tests::web::{ask, page};
+use ef_tests::{Run, program, shared};
+use std::collections::{BTreeMap, BTreeSet};
+
+fn list(name: &str) -> String {
+    let text = shared::text(&shared::folder().join("compat/3-1729d1c9").join(name));
+    assert!(text.lines().count() > 50, "{name} is too short to be the list");
+    text
+}
+
+#[test]
+#[ignore = "needs ../shared"]
+fn released_flags_exist() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let work = work.path();
+    let sql = "CREATE TABLE t (n INT) WITH ('connector' = 'datagen', 'tier' = 'device'); SELECT n FROM t";
+    let standalone = program::build(work, sql, &["--tier", "device"]);
+    let (flags, mut helps, mut missing) = (list("flags.txt"), BTreeMap::new(), Vec::new());
+    for line in flags.lines() {
+        let (command, flag) = line.rsplit_once(' ').expect("a command and a flag");
+        let help = helps.entry(command).or_insert_with(|| {
+            let words: Vec<&str> = command.split(' ').collect();
+            let file = if words[0] == "motor" { standalone.clone() } else { binary(words[0]) };
+            Run::file(&file, &Host::loopback(), work, &words[1..]).arg("--help").done().success().stdout
+        });
+        if !help.split(|c: char| !c.is_alphanumeric() && c != '-').any(|word| word == flag) {
+            missing.push(line);
+        }
+    }
+    assert!(missing.is_empty(), "{missing:#?}");
+}
+
+/// The name and the default of each option in the output of `efctl connectors NAME`.
+fn options(output: &str) -> BTreeSet<(&str, &str)> {
+    let mut options = BTreeSet::new();
+    for table in output.split("\n\n") {
+        for row in table.lines().skip_while(|line| !line.starts_with("OPTION ")).skip(1) {
+            let mut cells = row.split("   ").map(str::trim).filter(|cell| !cell.is_empty());
+            options.extend(cells.next().zip(cells.next()));
+        }
+    }
+    options
+}
+
+#[test]
+#[ignore = "needs ../shared"]
+fn released_connector_options_exist_with_their_defaults() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let mut compared = 0;
+    for section in list("options.txt").split("$ efctl connectors ").skip(1) {
+        let (name, released) = section.split_once('\n').expect("a name and its options");
+        let output = Run::new(work.path(), &["connectors", name]).done().success().stdout;
+        let (released, current) = (options(released), options(&output));
+        assert!(released.is_subset(&current), "{name} lacks {:?}", released.difference(&current));
+        compared += released.len();
+    }
+    assert!(compared > 400, "only {compared} options were compared");
+}
+
+#[test]
+#[ignore = "needs ../shared"]
+fn released_routes_exist() {
+    let fleet = Fleet::start(seed(), &[]);
+    let address = fleet.cloud.http();
+    // A route answers 404 for an unknown job too, but not with the response of the router's fallback.
+    let response = |method: &str, path: &str| {
+        let page = ask(&address, method, path, &[("content-type", "application/json")], "").expect("it answers");
+        (page.status, page.body.replace(path, ""))
+    };
+    let mut missing = Vec::new();
+    for line in list("routes.txt").lines() {
+        let (method, path) = line.split_once(' ').expect("a method and a path");
+        let path = path.replace(['{', '}'], "");
+        let is_own = path.starts_with("/api/") || ["/", "/health", "/ready", "/metrics"].contains(&path.as_str());
+        for path in [Some(path.clone()), (!is_own).then(|| format!("/v1{path}"))].into_iter().flatten() {
+            let found = response(method, &path);
+            let unknown = format!("{}/a/b/c/d/e/f", path.trim_end_matches('/'));
+            if found.0 == 405 || found == response(method, &unknown) {
+                missing.push(format!("{method} {path}: {found:?}"));
+            }
+        }
+    }
+    assert!(missing.is_empty(), "{missing:#?}");
+}
+
+#[test]
+#[ignore = "needs ../shared"]
+fn released_metrics_exist_with_their_types() {
+    let fleet = Fleet::start(seed(), &["plant-a"]);
+    let job = fleet.cloud.ctl.submit("numbers", &crate::upkeep::numbers("'tier' = 'gateway',"), &[]);
+    await_sites(&fleet, &job, 1);
+    fleet.cloud.ctl.wait_checkpoint(&job, 1);
+    let scrape = |path| page(&fleet.cloud.http(), path).expect("it answers").body;
+    let mut scraped = scrape("/metrics") + &scrape("/metrics?names=flink");
+
+    // Only a cluster with TLS has the metrics of certificates.
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let cluster = Cluster::start(work.path(), Options { tls: true, ..Options::patient(1) });
+    let token = cluster.efctl(&["token", "create", "--role", "viewer", "--name", "scraper"]).success().stdout;
+    let mut curl = std::process::Command::new("curl");
+    curl.args(["--silent", "--fail", "--noproxy", "*", "--oauth2-bearer", token.trim(), "--cacert"]);
+    curl.arg(work.path().join("data-coordinator/roots.pem")).arg(format!("https://{}/metrics", cluster.http()));
+    scraped += &String::from_utf8_lossy(&curl.output().expect("curl starts").stdout);
+
+    let current: BTreeSet<&str> = scraped.lines().filter_map(|line| line.strip_prefix("# TYPE ")).collect();
+    let released = list("metrics.txt");
+    let missing: Vec<&str> = released.lines().filter(|metric| !current.contains(metric)).collect();
+    assert!(missing.is_empty(), "{missing:#?}");
+}
