@@ -1,98 +1,132 @@
-# Recipes for people and for CI. One profile (release) and one target directory: each dependency is compiled once.
+# Recipes for developers and for CI. All but `small`, `runtime` and `package` share the release profile, so that each
+# dependency is compiled once. docs/install.md describes them.
 CARGO ?= cargo
+TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
+RELEASE := $(TARGET)/release
 # QUICK=1 compiles as CI does: see .ci/quick.toml.
 PROFILE := --release$(if $(QUICK), --config .ci/quick.toml)
-RELEASE := $${CARGO_TARGET_DIR:-target}/release
-# All but the measuring programs, which have no tests.
-PROGRAMS := --workspace --exclude ef-benches
-# The parts that a first job needs. Without RocksDB, Kafka, Redis, clients of object stores and tract they build in minutes.
+UNIT := --config .cargo/unit-tests.toml
+# The binaries that users run.
+PRODUCT := --workspace --exclude ef-benches --exclude ef-tests
+# Tests also need the hidden switches that plant bugs. The benchmarks have no tests.
+TESTED := --workspace --exclude ef-benches --features ef-client/failpoints
+# What a first job needs: no RocksDB, Kafka, Redis, object stores or tract.
 SMALL := --package ef-client --bin efctl --no-default-features --features small
-# Unit tests compile in a third of the time without optimisation; dependencies stay as they are.
-CRATES := proto logs registry store tls columns connectors worker coordinator client tests
-PLAIN := $(foreach crate,$(CRATES),--config profile.release.package.ef-$(crate).opt-level=0)
 # A runtime with the fewest libraries.
 LEAN := --package ef-client --bin ef-runtime --no-default-features --features lean,mqtt
+# Tests marked `#[ignore]` need ../shared, except for these, which have recipes of their own.
+SOAK := factories_with_a_fault_every_minute
+UPGRADE := upgrade_from_the_last_release
+SHARED := $(if $(wildcard ../shared/compat),--include-ignored --skip $(SOAK) --skip $(UPGRADE))
+# On Linux, RocksDB is compiled by deploy/rocksdb.sh in a third of the time that its crate needs.
+ROCKSDB := $(if $(filter Linux,$(shell uname)),ROCKSDB_LIB_DIR="$(TARGET)/rocksdb" ROCKSDB_STATIC=1)
 
-.PHONY: demo small build programs runtime test package page lint deny bench chaos soak sim
+.PHONY: demo small build programs rocksdb runtime test test-binaries check package page lint deny bench chaos soak sim upgrade-test
 
-## the demo job: simulated pumps, windows, a model, alerts; builds the small efctl unless the full one is there
+## the demo job: simulated pumps, windows, a model, alerts; builds the small efctl unless a full one exists
 demo:
-	@if [ -x "$(RELEASE)/ef-worker" ]; then $(MAKE) --no-print-directory programs; else \
-		if [ ! -x "$(RELEASE)/efctl" ]; then \
-			echo "Building efctl for a first job: about 300 crates, 15 to 20 minutes on two cores the first time."; \
-			echo "Kafka, Redis, RocksDB, object stores and neural networks come with 'make build'."; fi; \
-		$(CARGO) build $(PROFILE) $(SMALL); fi
+	@case "$$("$(RELEASE)/efctl" version 2>/dev/null)" in \
+		*failpoints*) $(MAKE) --no-print-directory test-binaries ;; \
+		*"full build"*) $(MAKE) --no-print-directory build ;; \
+		"") echo "Building efctl for a first job: about 300 crates, 10 to 15 minutes on two cores the first time."; \
+			echo "Kafka, Redis, RocksDB, object stores and neural networks come with 'make build'."; \
+			$(CARGO) build $(PROFILE) $(SMALL) ;; \
+		*) $(CARGO) build $(PROFILE) $(SMALL) ;; \
+	esac
 	"$(RELEASE)/efctl" demo
 
 ## efctl with files, MQTT, HTTP, tree models and state in memory, built for size; and the runtimes
 small: runtime
 	sh deploy/dist.sh small
 
-## all programs with all they can do, and the runtimes
-build: programs runtime
+## efctl, ef-coordinator and ef-worker with all features
+build programs: rocksdb
+	$(ROCKSDB) $(CARGO) build $(PROFILE) $(PRODUCT) --bins
 
-programs:
+rocksdb:
 	@sh deploy/setup.sh build
-	@if [ ! -x "$(RELEASE)/ef-worker" ]; then \
-		echo "Building everything: about 550 crates and RocksDB in C++, 20 to 40 minutes on two cores the first time."; fi
-	$(CARGO) build $(PROFILE) $(PROGRAMS) --bins
+	@$(if $(ROCKSDB),sh deploy/rocksdb.sh "$(TARGET)/rocksdb" $(if $(QUICK),1))
 
 ## the small runtimes of `efctl build`; WITH=mqtt,tls builds one with these features, FOR=aarch64 or armv7 for that processor
 runtime:
 	for runtime in $(or $(WITH),core edge); do sh deploy/runtime.sh $$runtime $(FOR) || exit; done
 
-## all tests
+## all tests: integration tests against the optimized binaries, then unit tests with overflow checks and debug assertions
 test:
 	@sh deploy/setup.sh test
-	@$(MAKE) --no-print-directory programs
-	$(CARGO) build $(PROFILE) $(PROGRAMS) --examples
-	$(CARGO) test $(PROFILE) $(PROGRAMS) --test '*'
-	EDGEFLOW_UNOPTIMISED=1 $(CARGO) test $(PROFILE) $(PLAIN) $(PROGRAMS) --lib --bins
+	@$(MAKE) --no-print-directory test-binaries
+	@echo "skipped: $(SOAK) (make soak), $(UPGRADE) (make upgrade-test)$(if $(SHARED),,; tests that need ../shared)"
+	$(ROCKSDB) $(CARGO) test $(PROFILE) $(TESTED) --test '*' -- $(SHARED)
+	$(ROCKSDB) $(CARGO) test $(PROFILE) $(UNIT) $(TESTED) --lib --bins -- $(SHARED)
+
+test-binaries: rocksdb
+	$(ROCKSDB) $(CARGO) build $(PROFILE) $(TESTED) --bins --examples
+
+## the inner loop: clippy and the unit tests of one crate, such as CRATE=coordinator; TEST=word selects tests, LINT=0 skips clippy
+# The default features of proto and client are the complete ones: `lean` removes code.
+ONE = $(PROFILE) $(UNIT) --config .cargo/incremental.toml --package ef-$(CRATE) --package ef-features \
+	$(if $(filter proto client,$(CRATE)),,--all-features)
+check: rocksdb
+	@[ -n "$(CRATE)" ] || { echo "usage: make check CRATE=coordinator [TEST=word] [LINT=0]" >&2; exit 2; }
+	$(if $(filter 0,$(LINT)),,$(ROCKSDB) $(CARGO) clippy $(ONE) --tests --no-deps -- -D warnings)
+	$(ROCKSDB) $(CARGO) test $(ONE) --lib $(if $(filter client,$(CRATE)),--bins) -- $(SHARED) $(TEST)
 
 ## efctl under its three names, built for size, and the runtimes, as a tarball and a Debian package in target/package
-package: runtime
-	@sh deploy/setup.sh build
-	sh deploy/dist.sh full
+package: runtime rocksdb
+	$(ROCKSDB) sh deploy/dist.sh full
 	sh deploy/package.sh "$(RELEASE)"
 
-## the web page, the OpenAPI file and Grafana's boards from their sources; the results are committed
+## the web UI, the OpenAPI file and the Grafana dashboards from their sources; the results are committed
 page:
 	@sh deploy/setup.sh test
 	cd coordinator/ui && npm run --silent build && npm run --silent check
 
-## format and lints; and the committed files of `make page` are those of the sources
+## formatting, lints of all languages and rustdoc; and the committed output of `make page` matches its sources
 BUILT := coordinator/ui/dist/* coordinator/ui/src/api/types.ts deploy/grafana/*
-lint:
+lint: rocksdb
 	@before=$$(cksum $(BUILT)) && $(MAKE) --no-print-directory page && [ "$$before" = "$$(cksum $(BUILT))" ] || \
-		{ echo "The page has errors, or its built files were not those of the sources: commit what 'make page' writes." >&2; exit 1; }
+		{ echo "The web UI has errors, or its built files were out of date: commit what 'make page' writes." >&2; exit 1; }
+	sh .ci/lint-scripts.sh
 	$(CARGO) fmt --all --check
-	$(CARGO) clippy $(PROFILE) --workspace --all-targets -- -D warnings
+	$(ROCKSDB) $(CARGO) clippy $(PROFILE) --workspace --features ef-client/failpoints --all-targets -- -D warnings
+	$(ROCKSDB) RUSTDOCFLAGS="-D warnings" $(CARGO) doc $(PROFILE) $(TESTED) --lib --no-deps
 	$(CARGO) clippy $(PROFILE) $(SMALL) -- -D warnings
 	$(CARGO) clippy $(PROFILE) $(LEAN) -- -D warnings
 
-## licences, sources, banned crates and advisories of all dependencies; advisories only where their database is in reach
+## licenses, sources, banned crates and advisories of all dependencies; advisories only if their database is reachable
 deny:
 	$(CARGO) deny check bans licenses sources
 	@if timeout 60 $(CARGO) deny fetch db; then $(CARGO) deny check --disable-fetch advisories; \
-	else echo "advisories were not checked: their database is out of reach" >&2; fi
+	else echo "advisories were not checked: their database is unreachable" >&2; fi
 
-## the measuring programs (ef-bench and others), and criterion benches
-bench:
-	$(CARGO) build $(PROFILE) --workspace --bins
-	$(CARGO) bench --workspace --bench '*'
+## the benchmark binaries (ef-bench and others), and the criterion benchmarks
+bench: rocksdb
+	$(ROCKSDB) $(CARGO) build $(PROFILE) --workspace --bins
+	$(ROCKSDB) $(CARGO) bench --workspace --bench '*'
 
-## two hundred faults each by a seed (EDGEFLOW_SEED) against a cluster and against a fleet of sites, all real processes
-chaos: programs
-	EDGEFLOW_CHAOS_FAULTS=200 $(CARGO) test $(PROFILE) --workspace --test promises -- whatever_fails_every_row_counts_once --nocapture
+## 200 seeded faults (EDGEFLOW_SEED) each against a cluster and against a fleet of sites, all real processes
+PROMISES = $(ROCKSDB) $(CARGO) test $(PROFILE) $(TESTED) --test promises -- --nocapture --include-ignored
+chaos: test-binaries
+	EDGEFLOW_CHAOS_FAULTS=200 $(PROMISES) whatever_fails_every_row_counts_once
 
-## three factories below a cloud for an hour, all real processes, with a fault every minute: memory, open files and disk stay flat
+## three factories and a cloud for an hour, all real processes, with a fault every minute: memory, open files and disk stay flat
 SECONDS ?= 3600
-soak: programs
-	EDGEFLOW_SOAK=$(SECONDS) $(CARGO) test $(PROFILE) --workspace --test promises -- factories_with_a_fault_every_minute --nocapture
+soak: test-binaries
+	EDGEFLOW_SOAK=$(SECONDS) $(PROMISES) $(SOAK)
 
-## simulated clusters and years of a fleet, other ones every time; EDGEFLOW_SEED or EDGEFLOW_YEAR runs one of them again
+## upgrades a cloud and a site from the release FROM to this build, and back; that release is built without optimization
+FROM ?= 1729d1c9
+PREVIOUS := $(TARGET)/release-$(FROM)
+upgrade-test: test-binaries
+	[ -d "$(PREVIOUS)" ] || { mkdir -p "$(PREVIOUS)" && git archive $(FROM) | tar -x -C "$(PREVIOUS)"; }
+	cd "$(PREVIOUS)" && $(ROCKSDB) CARGO_INCREMENTAL=0 $(CARGO) build --locked --release --target-dir target \
+		--config profile.release.opt-level=0 --config profile.release.debug=false \
+		--config profile.release.package.ef-coordinator.opt-level=0 --package ef-client --bin efctl
+	EDGEFLOW_RELEASED="$(PREVIOUS)/target/release/efctl" $(PROMISES) $(UPGRADE)
+
+## simulated clusters and years of a fleet, with new seeds every time; EDGEFLOW_SEED or EDGEFLOW_YEAR repeats one
 SEEDS ?= 100000
 YEARS ?= 1000
-sim:
+sim: rocksdb
 	EDGEFLOW_SIM_SEEDS=$(SEEDS) EDGEFLOW_SIM_YEARS=$(YEARS) EDGEFLOW_SIM_FROM=$$(date +%s)000 \
-	$(CARGO) test $(PROFILE) --workspace --test sim -- --nocapture every_seed fleet_that_is_left_alone
+	$(ROCKSDB) $(CARGO) test $(PROFILE) $(TESTED) --test sim -- --nocapture every_seed fleet_that_is_left_alone

@@ -63,6 +63,7 @@ if [ "$stage" = test ]; then
 	need npm npm
 	need clang clang
 	need wasm-ld lld
+	need shellcheck shellcheck
 	duckdb="$HOME/.cache/edgeflow/duckdb"
 	if lacks duckdb && [ ! -x "$duckdb/duckdb_cli/duckdb" ]; then need pip3 python3-pip; fi
 	if lacks mosquitto; then servers="$servers mosquitto"; fi
@@ -84,7 +85,7 @@ others() {
 	fi
 	if lacks duckdb && [ ! -x "$duckdb/duckdb_cli/duckdb" ]; then
 		pip3 install --quiet --root-user-action=ignore --no-deps --target "$duckdb" duckdb-cli==2.0.1 ||
-			echo "Tests of queries made by chance need DuckDB (pip3 install duckdb-cli) and will say so" >&2
+			echo "Tests of random queries need DuckDB (pip3 install duckdb-cli) and will say so" >&2
 	fi
 }
 if [ -z "$missing" ]; then

@@ -1,0 +1,5 @@
+//! No code: Cargo builds the `build-dependencies` of a crate only if it has a build script.
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+}
