@@ -1,6 +1,9 @@
 //! The architecture as a test: which modules may depend on which, that every file starts with a doc comment, and that
 //! no debugging leftovers remain.
 
+mod features;
+mod terms;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -437,7 +440,7 @@ fn every_file_has_a_doc_comment_and_no_leftovers() {
                 broken.push(format!("{name}:{}: a comment of more than {COLUMNS_MAX} columns", line + 1));
             }
             if text.contains(&format!("#[{}]", "ignore")) {
-                broken.push(format!("{name}: an ignored test"));
+                broken.push(format!("{name}: an ignored test without a reason"));
             }
         }
     }
