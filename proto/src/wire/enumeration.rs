@@ -13,19 +13,22 @@ pub(super) trait Enumeration: Copy + fmt::Debug + 'static {
 /// Implements the conversion. Both matches are exhaustive, so a variant that exists on only one side does not compile.
 macro_rules! enumeration {
     ($name:ident: $($variant:ident),+ $(,)?) => {
+        enumeration!($name as $name: $($variant),+);
+    };
+    ($name:ident as $wire:ident: $($variant:ident),+ $(,)?) => {
         impl $crate::wire::enumeration::Enumeration for $name {
             const ALL: &'static [Self] = &[$(Self::$variant),+];
 
             fn number(self) -> i32 {
                 match self {
-                    $(Self::$variant => wire::$name::$variant.into()),+
+                    $(Self::$variant => wire::$wire::$variant.into()),+
                 }
             }
 
             fn of_number(number: i32) -> Option<Self> {
-                match wire::$name::try_from(number) {
-                    $(Ok(wire::$name::$variant) => Some(Self::$variant),)+
-                    Ok(wire::$name::Unknown) | Err(_) => None,
+                match wire::$wire::try_from(number) {
+                    $(Ok(wire::$wire::$variant) => Some(Self::$variant),)+
+                    Ok(wire::$wire::Unknown) | Err(_) => None,
                 }
             }
         }

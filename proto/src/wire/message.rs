@@ -9,10 +9,15 @@
 //! that has another name or other fields. The part before the arrow is both the pattern that destructures our value and
 //! the expression that builds it. If the value is not a struct, its type follows:
 //! `message!((column, key): (usize, String) => Metadata { column: narrow, key });`.
+//!
+//! `message!(OurName as WireName { … });` is the short form for a message that differs only in its name.
 
 macro_rules! message {
     ($type:ident { $($field:ident $(: $form:ident $(($of:ident))?)?),+ $(,)? }) => {
         message!(@both $type, $type { $($field $(: $form $(($of))?)?),+ }, $type { $($field),+ });
+    };
+    ($type:ident as $message:ident { $($field:ident $(: $form:ident $(($of:ident))?)?),+ $(,)? }) => {
+        message!(@both $type, $message { $($field $(: $form $(($of))?)?),+ }, $type { $($field),+ });
     };
     ($type:ident $parts:tt => $message:ident $fields:tt) => {
         message!(@both $type, $message $fields, $type $parts);
@@ -82,18 +87,21 @@ pub(super) use message;
 
 /// Like `message!`, for a struct that may gain fields that its message will never have; see `newer.rs`.
 macro_rules! frozen {
-    ($type:ident { $($field:ident $(: $form:ident $(($of:ident))?)?),+ $(,)? }) => {
-        impl From<&$type> for wire::$type {
-            fn from(value: &$type) -> wire::$type {
+    ($type:ident $fields:tt) => {
+        frozen!($type as $type $fields);
+    };
+    ($type:ident as $message:ident { $($field:ident $(: $form:ident $(($of:ident))?)?),+ $(,)? }) => {
+        impl From<&$type> for wire::$message {
+            fn from(value: &$type) -> wire::$message {
                 let $type { $($field),+, .. } = value;
-                wire::$type { $($field: message!(@write $field $($form $($of)?)?)),+ }
+                wire::$message { $($field: message!(@write $field $($form $($of)?)?)),+ }
             }
         }
 
-        impl TryFrom<wire::$type> for $type {
+        impl TryFrom<wire::$message> for $type {
             type Error = $crate::wire::Fault;
 
-            fn try_from(message: wire::$type) -> Result<$type, Self::Error> {
+            fn try_from(message: wire::$message) -> Result<$type, Self::Error> {
                 use $crate::wire::newer;
                 let mut fields = serde_json::Map::new();
                 $(
