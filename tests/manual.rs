@@ -18,8 +18,8 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("README.md", "MQTT, Kafka", "a picture"),
     ("README.md", "sh deploy/setup.sh", "a build"),
     ("README.md", "make build", "a build; the example has a test of its own"),
-    ("docs/alarms.md", "global:", "Alertmanager"),
-    ("docs/alarms.md", "scrape_configs:", "Prometheus"),
+    ("docs/metrics.md", "global:", "Alertmanager"),
+    ("docs/metrics.md", "scrape_configs:", "Prometheus"),
     ("docs/api.md", "curl", "a job `hot`"),
     ("docs/cluster.md", "efctl cluster start", "Ctrl-C"),
     ("docs/cluster.md", "efctl submit hot.sql --replace", "a job `hot`"),
@@ -39,8 +39,8 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("docs/models.md", "rows, and the labels", "a picture"),
     ("docs/postgres.md", "dir=", "PostgreSQL; the script has a test of its own"),
     ("docs/postgres.md", "sh deploy/examples", "PostgreSQL; the script has a test of its own"),
-    ("docs/programs.md", "efctl build motors.sql", "three machines; devices have a test of their own"),
-    ("docs/readings.md", "sh deploy/examples", "Mosquitto; the example has a test of its own"),
+    ("docs/standalone.md", "efctl build motors.sql", "three machines; devices have a test of their own"),
+    ("docs/time-series.md", "sh deploy/examples", "Mosquitto; the example has a test of its own"),
     ("docs/run.md", "sudo", "systemd"),
     ("docs/security.md", "", "a network with several machines"),
     ("docs/troubleshooting.md", "efctl get", "a job"),
@@ -49,7 +49,7 @@ const NEEDS: &[(&str, &str, &str)] = &[
 ];
 
 /// Pages for contributors, which are not checked.
-const LEFT_OUT: [&str; 3] = ["docs/architecture.md", "docs/contributing.md", "docs/measurements.md"];
+const LEFT_OUT: [&str; 3] = ["docs/architecture.md", "docs/contributing.md", "docs/benchmarks.md"];
 
 /// Commands that start servers on fixed ports. They run in their own network namespace.
 const SERVERS: [&str; 2] = ["efctl serve", "export PATH"];

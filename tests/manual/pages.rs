@@ -84,7 +84,7 @@ impl Page {
         options
     }
 
-    /// The targets of the page's links, such as `run.md#the-summary` or `#options`.
+    /// The targets of the page's links, such as `run.md#run-summary` or `#options`.
     pub fn links(&self) -> impl Iterator<Item = &str> {
         self.text.split("](").skip(1).filter_map(|rest| rest.split(')').next())
     }

@@ -127,7 +127,7 @@ const PARTS: &[(&str, &str, Here)] = &[
         "FOR SYSTEM_TIME AS OF processing time",
         "SELECT t.k FROM t JOIN v FOR SYSTEM_TIME AS OF t.p ON t.n > v.n;",
         Differs(
-            "also accepts a small source table, which Flink rejects; see [broadcast joins](sql.md#rules-that-change)",
+            "also accepts a small source table, which Flink rejects; see [broadcast joins](sql.md#broadcast-joins-for-dynamic-rules)",
         ),
     ),
     ("IN, EXISTS and their negations", "SELECT k FROM t WHERE NOT EXISTS (SELECT 1 FROM v WHERE v.k = t.k);", Same),

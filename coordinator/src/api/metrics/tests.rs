@@ -266,8 +266,8 @@ fn manual_lists_every_metric_and_alerts_use_only_those() {
     };
     let missing: Vec<&str> = families.iter().copied().filter(|family| !listed(family) && !is_counter(family)).collect();
     assert!(missing.is_empty(), "docs/cluster.md lacks {missing:?}");
-    let alarms = manual("alarms.md");
+    let alarms = manual("metrics.md");
     let words = alarms.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'));
     let unknown: Vec<&str> = words.filter(|word| word.starts_with("edgeflow_") && !families.contains(word)).collect();
-    assert!(unknown.is_empty(), "docs/alarms.md names {unknown:?}");
+    assert!(unknown.is_empty(), "docs/metrics.md names {unknown:?}");
 }
