@@ -187,11 +187,14 @@ fn wrong_password_is_an_error_that_does_not_show_it() {
 
 #[test]
 fn forbidden_address_is_refused() {
-    let options = RedisServer { host: "169.254.169.254".into(), ..options(RedisMode::Hash).server };
+    // The unspecified address is always denied. Without the guard it would reach only this listener.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let port = listener.local_addr().expect("it is bound").port();
+    let options = RedisServer { host: "0.0.0.0".into(), port, ..options(RedisMode::Hash).server };
     let mut server = Server::new(&options, &place()).expect("no secrets are needed");
     let outcome = server.carry(&mut batch(&[&["SET", "k", "1"]]));
     let Outcome::Failed(error) = outcome else { panic!("{outcome:?}") };
-    assert!(error.message.contains("169.254.169.254"), "{error}");
+    assert!(error.message.contains("has the address 0.0.0.0"), "{error}");
     assert_eq!(batch(&[&["A"]]).rows(), 1);
 }
 
