@@ -189,7 +189,7 @@ fn site_with_externally_filled_disk_waits_and_loses_nothing() {
     let mut site = start(low.path(), &below(&datagen(ROWS, 1, Some(5_000)), "plant-a", &format!("127.0.0.1:{port}")));
     site.until(|| !checkpoints(low.path()).is_empty()).expect("it takes checkpoints");
     disk.fill();
-    site.until(|| said(low.path()).contains("the job waits until there is room")).expect("it says so");
+    site.until(|| said(low.path()).contains("the job waits until there is free space")).expect("it says so");
     assert!(!site.ended(), "{}", said(low.path()));
     let table = format!("'connector' = 'bridge', 'stream' = 'readings', 'listen' = '127.0.0.1:{port}'");
     let cloud = start(high.path(), &above(&table));

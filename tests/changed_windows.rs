@@ -160,7 +160,7 @@ fn new_count_over_running_count_is_refused_or_both_are_reset() {
     cluster.wait_checkpoint(&job, 1);
     let file = cluster.write_sql(NAME, &second);
     let refused = cluster.efctl(&["submit", &file, "--replace", &job]);
-    let why = "`GroupAggregate(by n)` is new, and `GroupAggregate(by k)` would take back rows from it";
+    let why = "`GroupAggregate(by n)` is new, and `GroupAggregate(by k)` would retract rows from it";
     assert!(refused.code == Some(2) && refused.stderr.contains(why), "{:?} {}", refused.code, refused.stderr);
     let taken = cluster.efctl(&["submit", &file, "--replace", &job, "--allow-non-restored-state"]).success();
     assert!(taken.stderr.contains("2 keys of `GroupAggregate(by k)` are lost"), "{}", taken.stderr);

@@ -172,7 +172,7 @@ fn job_resumes_with_the_planner_edition_of_its_state() {
     running.until(is_whole).expect("what was counted before goes on");
     running.signal(libc::SIGINT);
     let done = running.wait().expect("it ends");
-    assert!(done.stderr.contains("the job goes on as that version planned it"), "{}", done.stderr);
+    assert!(done.stderr.contains("the job resumes as that version planned it"), "{}", done.stderr);
 }
 
 /// The directory of the fleet sample. It is fixed, because the stored data of cloud and site contains paths and ports.

@@ -140,7 +140,7 @@ fn devices_lose_no_row_across_outages_kills_and_upgrades() {
     swapped.feed(3);
     let own = program::build(work, &text("amount * 5", ""), &["--tier", "device"]);
     swapped.start(&own, &[]);
-    swapped.await_job(&gateway, |job| runs(2)(job) && says("the text of its program")(job));
+    swapped.await_job(&gateway, |job| runs(2)(job) && says("the SQL of its binary")(job));
     swapped.feed(5);
     swapped.start(&own, &[]);
     swapped.feed(5);
@@ -148,7 +148,7 @@ fn devices_lose_no_row_across_outages_kills_and_upgrades() {
     let file = cloud.ctl.write_sql("newest", &text("amount * 7", ""));
     cloud.ctl.efctl(&["submit", &file, "--replace", &job, "-D", "seen=nowhere"]).success();
     for device in &mut devices {
-        device.await_job(&gateway, |job| runs(3)(job) && !says("program")(job));
+        device.await_job(&gateway, |job| runs(3)(job) && !says("binary")(job));
         device.feed(7);
     }
     let mut expected: Vec<String> = devices.iter().flat_map(|device| device.expected.clone()).collect();

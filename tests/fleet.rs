@@ -241,7 +241,7 @@ fn windows_close_without_long_offline_site_and_its_rows_are_late() {
     // Event time of the other two sites advances to 8 s, while that of the offline site does not advance.
     fleet.feed(10);
     assert!(wait::until(PATIENCE, || has_closed(&fleet, 4000)), "{what}: windows wait for a site that is away");
-    let event = "site `plant-a`, away since";
+    let event = "site `plant-a`, offline since";
     let told = |fleet: &Fleet| fleet.cloud.ctl.efctl(&["events", &job]).success().stdout.matches(event).count();
     assert!(wait::until(PATIENCE, || told(&fleet) == 1), "{what}: {}", told(&fleet));
     let late = fleet.cloud.ctl.directory().join("late");

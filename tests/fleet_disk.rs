@@ -126,7 +126,7 @@ fn blocked_job_recovers_from_full_disk() {
     let Some((mut fleet, broker)) = start("wait") else { return };
     fleet.sites[0].link.cut();
     publish(&broker, ROWS / 20..ROWS);
-    let waits = |fleet: &Fleet| fleet.sites[0].place.tail().contains("the job waits until there is room");
+    let waits = |fleet: &Fleet| fleet.sites[0].place.tail().contains("the job waits until there is free space");
     assert!(wait::until(PATIENCE, || waits(&fleet)), "{}", fleet.tails());
     let seen = ids(&fleet.sites[0].place, "alarms").len() as u64;
     assert!(seen * ALARM > ROWS / 5, "{seen} alarms came before the job waited");

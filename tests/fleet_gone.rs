@@ -91,7 +91,7 @@ fn event_time_advances_without_table_whose_only_site_is_long_offline() {
     fleet.sites[1].link.cut();
     fleet.feed(10);
     assert!(wait::until(PATIENCE, || have_come(&fleet, 4000)), "{what}: windows wait for a site that is away");
-    let told = || fleet.cloud.ctl.efctl(&["events", &job]).success().stdout.contains("site `plant-b`, away since");
+    let told = || fleet.cloud.ctl.efctl(&["events", &job]).success().stdout.contains("site `plant-b`, offline since");
     assert!(wait::until(PATIENCE, told), "{what}: nobody is told");
     fleet.sites[1].link.heal();
     await_kept(&what, &fleet);

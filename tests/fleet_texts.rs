@@ -142,7 +142,7 @@ fn windows_dropped_by_new_revision_are_counted_before_and_reported_after() {
     let done = fleet.cloud.ctl.efctl(&change).success();
     assert!(done.stderr.contains(&here) && done.stderr.contains(below), "{}", done.stderr);
     let expected = ["", "site `plant-a`: ", "site `plant-b`: "]
-        .map(|place| format!("LOSS        {place}new text, from checkpoint "));
+        .map(|place| format!("LOSS        {place}new revision, from checkpoint "));
     let told = wait::until(PATIENCE, || {
         said = fleet.cloud.ctl.efctl(&["events", &job]).success().stdout;
         expected.iter().all(|event| said.contains(event))

@@ -76,7 +76,7 @@ fn savepoint_of_job_that_kept_running_starts_job_with_new_streams() {
     fleet.sites[0].link.heal();
     let file = fleet.cloud.ctl.write_sql("again", &rows_up());
     let shown = fleet.cloud.ctl.efctl(&["submit", &file, "--from-savepoint", &savepoint, "--dry-run"]).success();
-    assert!((shown.stdout + &shown.stderr).contains("the sites begins anew"));
+    assert!((shown.stdout + &shown.stderr).contains("the sites starts from scratch"));
     let before = kept(&fleet);
     let job = fleet.cloud.ctl.submit("again", &rows_up(), &["--from-savepoint", &savepoint]);
     await_sites(&fleet, &job, 2);

@@ -81,7 +81,7 @@ fn three_factories_are_left_alone_over_a_weekend() {
     // Add an aggregate while a site is disconnected.
     fleet.all[bergen].link.cut();
     fleet.work(25);
-    await_reason(&fleet, &fleet.cloud, &["event time of table `readings`", "site `plant-bergen` is away"]);
+    await_reason(&fleet, &fleet.cloud, &["event time of table `readings`", "site `plant-bergen` is offline"]);
     replace(&fleet, &text("", "", MEAN.0, MEAN.1));
     fleet.work(10);
     fleet.all[bergen].link.heal();
@@ -106,7 +106,7 @@ fn three_factories_are_left_alone_over_a_weekend() {
     fleet.all[trondheim].site.kill();
     (fleet.all[trondheim].is_silent, fleet.all[trondheim].is_gone) = (true, true);
     fleet.work(25);
-    await_reason(&fleet, &fleet.cloud, &["event time of table `readings`", "site `plant-trondheim` is away"]);
+    await_reason(&fleet, &fleet.cloud, &["event time of table `readings`", "site `plant-trondheim` is offline"]);
     fleet.cloud.ctl.efctl(&["delete", "site", "plant-trondheim"]).success();
     fleet.await_totals("a deleted site");
 

@@ -27,7 +27,7 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("docs/edge.md", "efctl token create", "two machines"),
     ("docs/edge.md", "efctl serve --data-dir /var", "two machines"),
     ("docs/edge.md", "'tier'", "a part of a statement"),
-    ("docs/edge.md", "the disk has room", "a line of the log"),
+    ("docs/edge.md", "the disk has space", "a line of the log"),
     ("docs/edge.md", "efctl stop fleet", "a job `fleet`"),
     ("docs/elasticsearch.md", "", "OpenSearch; the example has a test of its own"),
     ("docs/event-time.md", "late rows of table", "an error's text"),

@@ -43,7 +43,7 @@ fn page_names_the_slow_operator_and_the_skewed_subtask() {
     let cluster = Cluster::start(work.path(), workers(4));
     scenes.play("bottleneck", json!({ "url": format!("http://{}/", cluster.http()) }), |job| {
         let why = cluster.efctl(&["why", job]).success().stdout;
-        assert!(why.contains("LookupJoin") && why.contains("is the bottleneck") && why.contains("Mend: "), "{why}");
+        assert!(why.contains("LookupJoin") && why.contains("is the bottleneck") && why.contains("Fix: "), "{why}");
     });
 }
 

@@ -112,7 +112,7 @@ fn windows_that_wait_name_the_table_and_its_site() {
     // Now the lagging table is the one whose site is offline.
     fleet.sites[1].link.cut();
     fleet.sites[0].feeder.feed(90);
-    await_reason(&fleet.cloud, &job, "event_time", &["event time of table `bergen`", "site `plant-b` is away since"]);
+    await_reason(&fleet.cloud, &job, "event_time", &["event time of table `bergen`", "site `plant-b` is offline since"]);
     fleet.cloud.ctl.wait_job(&job, "one site of two", PATIENCE, |row| row["sites"] == 2 && row["sites_running"] == 1);
     fleet.sites[1].link.heal();
     await_progress(&fleet.cloud, &job);

@@ -72,7 +72,7 @@ fn replace(
         let (code, says) = match ends {
             Ends::Replaces => (0, ["runs revision", "replacing with revision"]),
             Ends::Unchanged => (0, ["unchanged", NAME]),
-            Ends::Refused(why) => (1, [why, "goes on"]),
+            Ends::Refused(why) => (1, [why, "keeps running"]),
         };
         let is_said = |text: &&str| done.stdout.contains(*text) || done.stderr.contains(*text);
         assert!(done.code == Some(code) && says.iter().all(is_said), "{told}");
@@ -236,7 +236,7 @@ fn revision_with_unreachable_sink_is_rolled_back_even_without_rows() {
     cluster.submit(NAME, &text("'connector' = 'blackhole'"), &[]);
     let done = cluster.efctl(&["submit", &cluster.write_sql(NAME, &away), "--replace", NAME]);
     let told = format!("{:?}\n{}\n{}", done.code, done.stdout, done.stderr);
-    assert!(done.code == Some(1) && done.stderr.contains("127.0.0.1:1") && told.contains("goes on"), "{told}");
+    assert!(done.code == Some(1) && done.stderr.contains("127.0.0.1:1") && told.contains("keeps running"), "{told}");
     let state = |job: &str| cluster.json(&["describe", "job", job])["job"]["state"].clone();
     assert!(wait::until(PATIENCE, || state(NAME) == "RUNNING"));
     // A new job with the same SQL does run, and waits for its broker.

@@ -53,7 +53,7 @@ fn one_table_reads_the_broker_of_each_site_also_of_those_that_come_later_or_get_
     let expected = "plant-c: no label `broker`, which option 'url' of table `message` names";
     assert!(submitted.stderr.contains(expected), "{}", submitted.stderr);
     let job = submitted_job(&submitted.stdout).expect("its id");
-    let reason = "this place has no label `area`; start it with --label area=VALUE";
+    let reason = "this site has no label `area`; start it with --label area=VALUE";
     await_site(&fleet.cloud, "plant-c", "why its job does not run", |site| site.to_string().contains(reason));
     label(&mut fleet, 2, &brokers[2], "hall-2");
     await_sites(&fleet, &job, 3);

@@ -51,7 +51,7 @@ fn member_faults_fire_alerts_and_fixes_resolve_them() {
     watch.fires("WorkerLost", "w1");
     watch.fires("CertificateEnds", "w1");
     watch.answers("cluster.json", "", |query| query.contains("certificate") || query.contains("finding"));
-    says(&cluster, "w1", &["certificate", "ended", "renewed"]);
+    says(&cluster, "w1", &["certificate", "expired", "renewed"]);
     mend(&cluster, &says(&cluster, "w1", &["has not reported", "start it again"]), "describe", "");
     cluster.restart(Who::Worker(0));
     is_mended(&cluster, "w1", &[]);
@@ -81,7 +81,7 @@ fn disconnected_site_fires_alerts_until_link_is_restored() {
     fleet.sites[0].link.cut();
     watch.fires("SiteAway", "plant-a");
     watch.fires("SiteDiskFills", "plant-a");
-    mend(ctl, &says(ctl, "plant-a", &["has been away", "disk fills", "link back"]), "describe", "");
+    mend(ctl, &says(ctl, "plant-a", &["has been offline", "disk fills", "link back"]), "describe", "");
     fleet.sites[0].link.heal();
     is_mended(ctl, "plant-a", &[]);
 }
@@ -108,7 +108,7 @@ fn full_disk_fires_alerts_until_space_is_freed() {
     disk.fill();
     watch.fires("CoordinatorDiskFills", "");
     watch.fires("JobWaitsForDisk", "pumps");
-    mend(&place.ctl, &says(&place.ctl, "pumps", &["disk", "Make room"]), "savepoint list", "");
+    mend(&place.ctl, &says(&place.ctl, "pumps", &["disk", "Free up space"]), "savepoint list", "");
     disk.free();
     ["pumps", ""].iter().for_each(|name| is_mended(&place.ctl, name, &[]));
 }

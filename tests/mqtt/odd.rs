@@ -23,7 +23,7 @@ fn text_and_a_retained_message_that_is_removed_stop_neither_a_job_nor_its_next_s
     running.signal(libc::SIGINT);
     let done = running.wait().expect("it stops");
     assert_eq!(done.code, Some(130), "{}", done.stderr);
-    let shown = ["topic `sensors/a`, 7 bytes `offline`, is no row", "0 bytes, which removes the retained message"];
+    let shown = ["topic `sensors/a`, 7 bytes `offline`, is not a valid row", "0 bytes, which removes the retained message"];
     assert!(shown.iter().all(|words| done.stderr.matches(words).count() == 1), "{}", done.stderr);
     let summary = std::fs::read(work.path().join("summary")).expect("it is written");
     let summary: serde_json::Value = serde_json::from_slice(&summary).expect("it is JSON");
@@ -45,7 +45,7 @@ fn job_failed_by_a_message_resumes_after_it() {
     publish(&broker, &["{\"id\":1}", "offline", "{\"id\":2}"]);
     let done = running.wait().expect("it fails");
     assert_eq!(done.code, Some(1), "{}", done.stderr);
-    assert!(done.stderr.contains("7 bytes `offline`, is no row"), "{}", done.stderr);
+    assert!(done.stderr.contains("7 bytes `offline`, is not a valid row"), "{}", done.stderr);
     assert_eq!(ids(work.path()).into_keys().collect::<Vec<_>>(), [1u64]);
     let running = start(work.path(), &sql, &[]);
     assert!(wait_for(work.path(), 2), "{}", errors(work.path()));

@@ -108,7 +108,7 @@ fn wrong_calls_are_refused_with_what_is_accepted() {
         ("COUNTER_INCREASE(v) FROM t".into(), "value or ts is missing"),
         ("COUNTER_INCREASE(k, ts) FROM t".into(), "takes a number, found (STRING)"),
         ("COUNTER_INCREASE(v, other) FROM t".into(), "is not the event time"),
-        ("COUNTER_RATE(v, ts, rollover => n) FROM t".into(), "rollover is no literal number"),
+        ("COUNTER_RATE(v, ts, rollover => n) FROM t".into(), "rollover is not a literal number"),
         ("COUNTER_RATE(v, ts, max_age => 1) FROM t".into(), "there is no parameter max_age"),
         ("TIME_INTEGRAL(v, ts) FROM t".into(), "the unit of time is missing"),
         ("TIME_IN_STATE(v, ts) FROM t".into(), "takes a condition"),
@@ -119,7 +119,7 @@ fn wrong_calls_are_refused_with_what_is_accepted() {
         (resample("DESCRIPTOR(ts), INTERVAL '0' SECOND"), "step is too short"),
         (resample("DESCRIPTOR(ts), INTERVAL '1' SECOND, linear => DESCRIPTOR(v)"), "linear without max_age"),
         (resample("DESCRIPTOR(ts), INTERVAL '1' SECOND, linear => DESCRIPTOR(n)"), "`n` is INT"),
-        ("* FROM SET_EVENT_TIME(TABLE bare, DESCRIPTOR(ts), INTERVAL '1' SECOND)".into(), "no end and no watermark"),
+        ("* FROM SET_EVENT_TIME(TABLE bare, DESCRIPTOR(ts), INTERVAL '1' SECOND)".into(), "is unbounded and has no watermark"),
         ("READ_INT(x'01', 0, 65) FROM t".into(), "65 bits, expected 1 to 64"),
         ("READ_FLOAT(x'01', 0, 32, 'middle') FROM t".into(), "expected 'big', 'little'"),
     ] {

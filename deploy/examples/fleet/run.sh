@@ -123,7 +123,7 @@ alerts() { cat "$work/$1"/alerts/* 2>/dev/null | wc -l; }
 more_alerts() { [ "$(alerts "$1")" -gt "$2" ]; }
 sites() { at cloud get sites; }
 # What waits at line-2 for the cloud, as its own coordinator says.
-waiting() { at line-2 describe job fleet | sed -n '/^Waits for the place above/{n;s/^ *//p;}'; }
+waiting() { at line-2 describe job fleet | sed -n '/^Backlog for the parent/{n;s/^ *//p;}'; }
 waits() { waiting | grep -q ' rows '; }
 say() { printf '\n== %s\n' "$*"; }
 
