@@ -16,7 +16,10 @@ const AGAIN_WITHIN_MS: u64 = 5_000;
 const FOUND_WITHIN_MS: u64 = 90_000;
 
 /// The prefix of the event that reports the end of a stall. `Watch::resumed` looks for it in stored events.
-const GOES_ON: &str = "goes on after ";
+const RESUMED: &str = "resumed after ";
+
+/// The same prefix in events stored by release 0.1.0.
+const LEGACY_RESUMED: &str = "goes on after ";
 
 /// Tracks one job's stall, and decides when to report its start and end.
 #[derive(Clone, Debug, Default)]
@@ -37,7 +40,7 @@ pub struct Watch {
 impl Watch {
     /// Resumes tracking a job after a leader change, from the last stall event and its time.
     pub fn resumed(said: Option<(&str, u64)>, now_ms: u64) -> Watch {
-        let stands = said.filter(|(text, _)| !text.starts_with(GOES_ON));
+        let stands = said.filter(|(text, _)| !text.starts_with(RESUMED) && !text.starts_with(LEGACY_RESUMED));
         let Some((text, at_ms)) = stands else { return Watch::default() };
         let (told, unsure_until_ms) = (Some(text.into()), now_ms + FOUND_WITHIN_MS);
         Watch { told, stands_ms: at_ms, unsure_until_ms, ..Watch::default() }
@@ -52,7 +55,7 @@ impl Watch {
         let Some(found) = found else {
             let lasted_ms = now_ms.saturating_sub(self.stands_ms);
             self.now = None;
-            return self.told.take().map(|_| format!("{GOES_ON}{}", lasted(lasted_ms)));
+            return self.told.take().map(|_| format!("{RESUMED}{}", lasted(lasted_ms)));
         };
         if self.now.is_none() && self.told.is_none() {
             self.stands_ms = now_ms;
@@ -128,7 +131,7 @@ mod tests {
         assert_eq!(watch.told(), Some("a, since 15"));
         assert_eq!(watch.now().map(|now| now.text.as_str()), Some("a, since 199"));
         assert_eq!(told(&mut watch, 200..202, Some("b")), [""; 0]);
-        assert_eq!(told(&mut watch, 202..300, None), ["goes on after 3m12s"]);
+        assert_eq!(told(&mut watch, 202..300, None), ["resumed after 3m12s"]);
         assert!(watch.now().is_none() && watch.told().is_none());
     }
 
@@ -148,20 +151,27 @@ mod tests {
     fn outage_soon_after_another_is_reported_if_it_lasts() {
         let mut watch = Watch::default();
         assert_eq!(told(&mut watch, 0..30, Some("a")), ["a, since 5"]);
-        assert_eq!(told(&mut watch, 30..60, None), ["goes on after 30s"]);
+        assert_eq!(told(&mut watch, 30..60, None), ["resumed after 30s"]);
         assert_eq!(told(&mut watch, 60..7_200, Some("a")), ["a, since 605"]);
-        assert_eq!(told(&mut watch, 7_200..7_300, None), ["goes on after 1h59m"]);
+        assert_eq!(told(&mut watch, 7_200..7_300, None), ["resumed after 1h59m"]);
     }
 
     #[test]
     fn new_leader_reports_the_end_of_a_stall_once_it_can_know() {
         let resumed = |text| Watch::resumed(Some((text, 5_000)), 100_000);
         assert_eq!(told(&mut resumed("a, since 0"), 100..190, None), [""; 0]);
-        assert_eq!(told(&mut resumed("a, since 0"), 100..300, None), ["goes on after 3m5s"]);
-        assert_eq!(told(&mut resumed("goes on after 3s"), 100..300, None), [""; 0]);
+        assert_eq!(told(&mut resumed("a, since 0"), 100..300, None), ["resumed after 3m5s"]);
+        assert_eq!(told(&mut resumed("resumed after 3s"), 100..300, None), [""; 0]);
         let mut watch = resumed("a, since 0");
         assert_eq!(told(&mut watch, 160..200, Some("a")), ["a, since 165"]);
-        assert_eq!(told(&mut watch, 200..300, None), ["goes on after 3m15s"]);
+        assert_eq!(told(&mut watch, 200..300, None), ["resumed after 3m15s"]);
+    }
+
+    #[test]
+    fn end_of_a_stall_stored_by_the_first_release_is_recognized() {
+        let mut watch = Watch::resumed(Some(("goes on after 3s", 5_000)), 100_000);
+        assert_eq!(watch.told(), None);
+        assert_eq!(told(&mut watch, 100..300, None), [""; 0]);
     }
 
     #[test]
@@ -175,7 +185,7 @@ mod tests {
             assert_eq!(told(&mut watch, start + 4..start + 30, Some("a")), [""; 0]);
         }
         watch.away(Some(super::super::failure("c", crate::error::ErrorKind::Other)), 70_000);
-        assert_eq!(told(&mut watch, 71..99, None), ["goes on after 1m15s"]);
+        assert_eq!(told(&mut watch, 71..99, None), ["resumed after 1m15s"]);
         assert_eq!(told(&mut watch, 99..110, Some("b")).len(), 1);
         watch.forget();
         assert_eq!(told(&mut watch, 110..199, None), [""; 0]);

@@ -248,13 +248,9 @@ fn manual_lists_every_metric_and_alerts_use_only_those() {
     let page = render(&figures(), 10_000);
     let families: BTreeSet<&str> =
         page.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split(' ').next()).collect();
-    let manual = |name: &str| {
-        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name);
-        std::fs::read_to_string(path).expect("the manual")
-    };
-    let cluster = manual("cluster.md");
+    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md")).expect("the manual");
     let listed = |family: &str| {
-        let mut rows = cluster.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
+        let mut rows = manual.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
         rows.any(|(begin, figures)| {
             family.strip_prefix(begin).is_some_and(|rest| figures.contains(&format!("`{rest}`")))
         })
@@ -262,12 +258,15 @@ fn manual_lists_every_metric_and_alerts_use_only_those() {
     // The manual's counter table has the full names; the per-site metrics have no suffix.
     let is_counter = |family: &str| {
         let at_site = family.strip_prefix("edgeflow_site_").map(|name| format!("\n| `{name}` | "));
-        cluster.contains(&format!("`{family}`")) || at_site.is_some_and(|row| cluster.contains(&row))
+        manual.contains(&format!("`{family}`")) || at_site.is_some_and(|row| manual.contains(&row))
     };
     let missing: Vec<&str> = families.iter().copied().filter(|family| !listed(family) && !is_counter(family)).collect();
-    assert!(missing.is_empty(), "docs/cluster.md lacks {missing:?}");
-    let alarms = manual("metrics.md");
-    let words = alarms.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'));
+    assert!(missing.is_empty(), "docs/metrics.md lacks {missing:?}");
+    // The first column of the reference table holds prefixes, not metric names.
+    let lines = manual.lines().map(|line| {
+        line.strip_prefix("| `edgeflow").and_then(|row| row.split_once("_` | ")).map_or(line, |(_, rest)| rest)
+    });
+    let words = lines.flat_map(|line| line.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_')));
     let unknown: Vec<&str> = words.filter(|word| word.starts_with("edgeflow_") && !families.contains(word)).collect();
     assert!(unknown.is_empty(), "docs/metrics.md names {unknown:?}");
 }

@@ -392,7 +392,7 @@ fn key_value_and_metadata_come_together_and_a_tombstone_is_no_row() {
     assert_eq!(text(1), ["t/0", "t/0"]);
     assert_eq!(errors.column(2).as_primitive::<Int64Type>().values(), &[3, 4]);
     assert_eq!(text(3), ["no key", "{\"n\": 4} {}"]);
-    assert!(text(4)[1].contains("expected nothing behind the JSON object"), "{:?}", text(4));
+    assert!(text(4)[1].contains("expected nothing after the JSON object"), "{:?}", text(4));
 }
 
 #[test]

@@ -414,7 +414,7 @@ async fn rescale_prints_what_changes_and_waits_for_it() {
 OPERATOR   NAME   PARALLELISM
 id-Agg     Agg    2 -> 4
 id-Sink    Sink   1
-job pumps-1: 6 subtasks would restart, 2 go on (dry run)
+job pumps-1: 6 subtasks would restart, 2 keep running (dry run)
 ";
     assert_eq!(out, expected);
     assert_has(fake.world().asked("rescale_job")[0], &["parallelism: Some(4)", "\"Sink\": 1"]);

@@ -77,7 +77,7 @@ fn unreachable_server_is_the_stall_reason_until_it_returns() {
     cluster.pass(1_000);
     assert_eq!(reason(&mut cluster).0, "");
     let events = events(&cluster, "j", "WAIT");
-    assert!(events.len() == 2 && events[1].starts_with("goes on after 1m"), "{events:?}");
+    assert!(events.len() == 2 && events[1].starts_with("resumed after 1m"), "{events:?}");
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn new_leader_reports_the_end_of_a_stall_from_an_earlier_leader() {
     assert_eq!(events(&cluster, "j", "WAIT").len(), 1, "it may be there still");
     cluster.pass(20_000);
     let events = events(&cluster, "j", "WAIT");
-    assert!(events.len() == 2 && events[1].starts_with("goes on after 1m"), "{events:?}");
+    assert!(events.len() == 2 && events[1].starts_with("resumed after 1m"), "{events:?}");
 }
 
 #[test]
