@@ -42,7 +42,7 @@ fn await_reason(place: &Place, job: &str, kind: &str, words: &[&str]) {
 fn await_progress(place: &Place, job: &str) {
     place.ctl.wait_job(job, "no reason", PATIENCE, |row| row["waits"] == "" && row["reason"] == "");
     assert!(wait::until(PATIENCE, || figures_say(place, "")), "the figures still have a reason");
-    let goes_on = || events(place, job).lines().last().is_some_and(|last| last.contains("goes on after"));
+    let goes_on = || events(place, job).lines().last().is_some_and(|last| last.contains("resumed after"));
     assert!(wait::until(PATIENCE, goes_on), "no event that it goes on: {}", events(place, job));
 }
 
@@ -112,7 +112,12 @@ fn windows_that_wait_name_the_table_and_its_site() {
     // Now the lagging table is the one whose site is offline.
     fleet.sites[1].link.cut();
     fleet.sites[0].feeder.feed(90);
-    await_reason(&fleet.cloud, &job, "event_time", &["event time of table `bergen`", "site `plant-b` is offline since"]);
+    await_reason(
+        &fleet.cloud,
+        &job,
+        "event_time",
+        &["event time of table `bergen`", "site `plant-b` is offline since"],
+    );
     fleet.cloud.ctl.wait_job(&job, "one site of two", PATIENCE, |row| row["sites"] == 2 && row["sites_running"] == 1);
     fleet.sites[1].link.heal();
     await_progress(&fleet.cloud, &job);

@@ -201,8 +201,6 @@ mod tests {
         assert_eq!(summary(Vec::new()), None);
         let many: Vec<StateMapping> = (0..7).map(|number| held(&format!("W{number}"), 2, 1)).collect();
         let text = summary(left(&many).lost).expect("it is lost");
-        assert!(
-            text.starts_with("2 open windows of 1 key of `W0` are lost; ") && text.ends_with("; and 2 more")
-        );
+        assert!(text.starts_with("2 open windows of 1 key of `W0` are lost; ") && text.ends_with("; and 2 more"));
     }
 }

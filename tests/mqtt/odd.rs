@@ -23,7 +23,8 @@ fn text_and_a_retained_message_that_is_removed_stop_neither_a_job_nor_its_next_s
     running.signal(libc::SIGINT);
     let done = running.wait().expect("it stops");
     assert_eq!(done.code, Some(130), "{}", done.stderr);
-    let shown = ["topic `sensors/a`, 7 bytes `offline`, is not a valid row", "0 bytes, which removes the retained message"];
+    let shown =
+        ["topic `sensors/a`, 7 bytes `offline`, is not a valid row", "0 bytes, which removes the retained message"];
     assert!(shown.iter().all(|words| done.stderr.matches(words).count() == 1), "{}", done.stderr);
     let summary = std::fs::read(work.path().join("summary")).expect("it is written");
     let summary: serde_json::Value = serde_json::from_slice(&summary).expect("it is JSON");

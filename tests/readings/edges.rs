@@ -119,7 +119,10 @@ fn wrong_calls_are_refused_with_what_is_accepted() {
         (resample("DESCRIPTOR(ts), INTERVAL '0' SECOND"), "step is too short"),
         (resample("DESCRIPTOR(ts), INTERVAL '1' SECOND, linear => DESCRIPTOR(v)"), "linear without max_age"),
         (resample("DESCRIPTOR(ts), INTERVAL '1' SECOND, linear => DESCRIPTOR(n)"), "`n` is INT"),
-        ("* FROM SET_EVENT_TIME(TABLE bare, DESCRIPTOR(ts), INTERVAL '1' SECOND)".into(), "is unbounded and has no watermark"),
+        (
+            "* FROM SET_EVENT_TIME(TABLE bare, DESCRIPTOR(ts), INTERVAL '1' SECOND)".into(),
+            "is unbounded and has no watermark",
+        ),
         ("READ_INT(x'01', 0, 65) FROM t".into(), "65 bits, expected 1 to 64"),
         ("READ_FLOAT(x'01', 0, 32, 'middle') FROM t".into(), "expected 'big', 'little'"),
     ] {

@@ -104,7 +104,8 @@ pub(super) fn check_updates(manifest: &Manifest, plan: &Plan, anew: &str) -> Res
         "`{}` is new, and `{}` would retract rows from it that it has never counted; put what is new into a \
          job of its own, or {anew}",
         new.name, from.name
-    )).or_kind(ErrorKind::StateLoss))
+    ))
+    .or_kind(ErrorKind::StateLoss))
 }
 
 /// Warnings about sources that resume from their position while the operator that aggregates their rows starts empty.

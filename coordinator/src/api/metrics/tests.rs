@@ -248,7 +248,8 @@ fn manual_lists_every_metric_and_alerts_use_only_those() {
     let page = render(&figures(), 10_000);
     let families: BTreeSet<&str> =
         page.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split(' ').next()).collect();
-    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md")).expect("the manual");
+    let manual =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md")).expect("the manual");
     let listed = |family: &str| {
         let mut rows = manual.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
         rows.any(|(begin, figures)| {

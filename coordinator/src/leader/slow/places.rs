@@ -192,7 +192,8 @@ pub fn check_state(left: &Left) -> Result<()> {
         "sites hold state of operators that the new revision does not have there: {}; keep that part of the \
          SQL as it was, or leave that state behind with --allow-non-restored-state",
         lost.join(", ")
-    )).or_kind(ErrorKind::StateLoss))
+    ))
+    .or_kind(ErrorKind::StateLoss))
 }
 
 /// The state that each site would lose or hand over to another operator, according to its last report.

@@ -51,7 +51,10 @@ fn avro_accepts_only_representable_types() {
         (DataType::Timestamp(Unit::Nano), "at most 6 digits"),
         (DataType::Interval, "avro cannot hold INTERVAL"),
         (DataType::Map(Box::new(DataType::Int32), Box::new(DataType::Int32)), "expected STRING keys"),
-        (DataType::Array(Box::new(DataType::Row(vec![Field::new("a b", DataType::Int8, true)]))), "'a b' is not a valid avro field name"),
+        (
+            DataType::Array(Box::new(DataType::Row(vec![Field::new("a b", DataType::Int8, true)]))),
+            "'a b' is not a valid avro field name",
+        ),
     ] {
         let error = parse(ty).unwrap_err();
         assert!(error.message.contains("column `c0`") && error.message.contains(says), "{error}");

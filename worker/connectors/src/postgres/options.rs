@@ -25,18 +25,10 @@ const CONNECT: Opt =
 const COMMAND: Opt =
     Opt::new("command.timeout", "a duration like '30 s'", "Timeout for a response from the server.").or("60 s");
 const DRIVER: Opt = Opt::new("driver", "anything", "Ignored; accepted for Flink compatibility.");
-const FLUSH_ROWS: Opt = Opt::new(
-    "sink.buffer-flush.max-rows",
-    "an integer greater than 0",
-    "Maximum number of rows per batch.",
-)
-.or("5000");
-const FLUSH_BYTES: Opt = Opt::new(
-    "sink.buffer-flush.max-bytes",
-    "a size like '1 mb'",
-    "Maximum size of a batch.",
-)
-.or("1 mb");
+const FLUSH_ROWS: Opt =
+    Opt::new("sink.buffer-flush.max-rows", "an integer greater than 0", "Maximum number of rows per batch.").or("5000");
+const FLUSH_BYTES: Opt =
+    Opt::new("sink.buffer-flush.max-bytes", "a size like '1 mb'", "Maximum size of a batch.").or("1 mb");
 const FLUSH_MS: Opt = Opt::new(
     "sink.buffer-flush.interval",
     "a duration like '1 s'",
